@@ -94,6 +94,8 @@ NUMBERS: Final = {
     "etcd-progress-seconds": "report progress on idle etcd watches every N seconds (default: 60)",
     "copies": "the replication factor of a new cluster (default: 3, or 5 with five or more nodes)",
     "snapshot-entries": "take a snapshot every N log entries",
+    "election-timeout-ms": "elect a new leader after N ms without a heartbeat (default: 700)",
+    "recovery-mbit": "restore copies on other nodes at N Mbit/s at most (default: 1000)",
     "quota-bytes": "reject new data once the store reaches N bytes (2 GiB if no member sets it)",
     "kafka-partitions": "partitions for topics that Kafka clients auto-create (default: 1)",
     "zookeeper-tick-ms": "the ZooKeeper tick; session timeouts are 2 to 20 ticks (default: 2000)",

@@ -24,6 +24,7 @@ from quorate.dht.server.service import MapService, MapTuning
 from quorate.engines.cluster.pool import OnDoubt, log_failure
 from quorate.engines.memory import MemoryStore
 from quorate.errors import CLIENT_CLOSED, QuorateError, Unavailable
+from quorate.hosting.peers import Peers
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed
 from quorate.protocol.placement import PlacedNode, first_view
@@ -102,7 +103,7 @@ class _Node:
                 self._storage,
                 ports,
                 post=lambda _, __: None,
-                is_up=lambda _: False,
+                peers=Peers(NODE, {}),
                 is_member=lambda _: True,
                 on_ready=lambda _: None,
                 on_fatal=lambda error: log_failure("maps", error),

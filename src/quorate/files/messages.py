@@ -38,6 +38,7 @@ class TakeChunk(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=142)
     """The key of the entry."""
     revision: int
     """The revision of the entry before that."""
+    wants_progress: bool = False
 
 
 class Taken(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=143):
@@ -45,6 +46,8 @@ class Taken(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=143):
 
     number: int
     is_here: bool
+    goes_on: bool = False
+    """Whether it is still arriving. The node that asked then asks again."""
 
 
 class ReplaceEntry(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=144):

@@ -2,7 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from typing import Final, Protocol, TypeVar
+
+CHECKS: Final = 4
+"""How often within its patience a wait for an answer looks at the link."""
+
+Answer = TypeVar("Answer")
+
+
+class IsMoving(Protocol):
+    """Tells whether the data link with a node, or the recovery link, is full and advances."""
+
+    def __call__(self, node_id: int, *, for_recovery: bool = False) -> bool:
+        """Either direction counts."""
+
+
+def _never(node_id: int, *, for_recovery: bool = False) -> bool:
+    del node_id, for_recovery
+    return False
 
 
 class Peers:
@@ -15,7 +34,20 @@ class Peers:
         """Returns whether the link to another node is open. That of a frozen node is."""
         self.is_suspected: Callable[[int], bool] = lambda _: False
         """Returns whether gossip finds that a node does not answer."""
+        self.is_moving: IsMoving = _never
+        self.round_trip: Callable[[int], float] = lambda _: 0.0
+        """Returns the seconds that a small message to a node and its answer take; 0 if unknown."""
         self._denying: set[int] = set()
+
+    async def bulk_answer(
+        self, node: int, answer: asyncio.Future[Answer], seconds: float
+    ) -> Answer | None:
+        """Wait for an answer on the recovery link. Return None once that is still for `seconds`."""
+        still = 0
+        while still < CHECKS and not answer.done():
+            await asyncio.wait((answer,), timeout=(seconds + self.round_trip(node)) / CHECKS)
+            still = 0 if self.is_moving(node, for_recovery=True) else still + 1
+        return answer.result() if answer.done() else None
 
     def denied(self, node: int) -> None:
         """Note that a node does not count this one as a member of its cluster."""

@@ -50,11 +50,13 @@ class Service(ABC):
     waiting_reads: ClassVar[Sequence[type]] = ()
     """Requests that wait for something to read. They are authorized again, and not timed."""
     messages: ClassVar[Sequence[type]] = ()
-    """The types of messages between nodes."""
+    """The types of messages between nodes. Small ones take the control link, unless named below."""
     bulk_messages: ClassVar[Sequence[type]] = ()
-    """Those of `messages` that take the bulk link, so that they don't delay Raft."""
+    """Those of `messages` that restore copies. They take the recovery link, within its rate."""
+    ordered_messages: ClassVar[Sequence[type]] = ()
+    """Those that take the data link, in their order."""
     unordered_messages: ClassVar[Sequence[type]] = ()
-    """Those that others may overtake. They take the bulk link whenever they are large or many."""
+    """Those that take the data link, where small ones overtake large ones."""
 
     def __init__(self, host: Host, groups: Groups) -> None:
         self.host = host

@@ -17,4 +17,6 @@ CLOCKS_VERSION: Final = 4
 """Nodes send each other the readings of their clocks."""
 LOCKS_VERSION: Final = 5
 """The store enforces S3's object lock, and the other rules of buckets."""
-HOSTING_VERSION: Final = LOCKS_VERSION
+RECEIPTS_VERSION: Final = 6
+"""Links between nodes confirm what has arrived, and carry large messages in fragments."""
+HOSTING_VERSION: Final = RECEIPTS_VERSION

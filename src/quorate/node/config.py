@@ -20,6 +20,7 @@ from quorate.kv.watch_hub import REPLAY_CHANGES
 from quorate.node.services import MapTuning
 from quorate.protocol.gossip import GossipConfig
 from quorate.protocol.raft import RaftConfig
+from quorate.protocol.raft.config import MILLISECOND
 from quorate.protocol.raft.membership import Member
 from quorate.runtime.host.snapshots import CATCH_UP_BYTES
 from quorate.runtime.transport.address import split_address
@@ -30,6 +31,9 @@ _URL: Final = re.compile(r"https?://(\[[0-9a-fA-F:]+\]|[\w.-]+)(:\d+)?(/[^\s?#]*
 GATEWAY_WORKERS_MAX: Final = 256
 TICK_MS_MIN: Final = 100
 TICK_MS_MAX: Final = 3_600_000
+ELECTION_MS: Final = range(200, 60_001)
+HEARTBEATS: Final = 7
+"""So many are sent within an election timeout."""
 QUOTA_BYTES_MIN: Final = 1024 * 1024
 """A smaller number is most likely one of megabytes."""
 
@@ -108,6 +112,10 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """The largest size of the store, for all members: that of the leader counts. 0: as it is."""
     keep_formats: bool = False
     """Whether data keeps the format of earlier releases, so that the cluster can go back."""
+    election_timeout_ms: int = 0
+    """How long followers wait for their leader, at least. 0: 700."""
+    recovery_mbit: int = 1000
+    """How many megabits a second the node sends at most to restore copies on others."""
 
     def __post_init__(self) -> None:
         if not self.name:
@@ -136,6 +144,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
                 "jwt_audience and jwt_issuer need the provider's keys: jwt_key"
             )
         self._check_numbers()
+        self._check_links()
         self._check_exposure()
 
     def _check_numbers(self) -> None:
@@ -161,6 +170,15 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
             raise ConfigurationError(f"gateway_workers must be from 0 to {GATEWAY_WORKERS_MAX}")
         if self.gateway_workers and not self.etcd:
             raise ConfigurationError("gateway_workers needs an address for etcd clients: set etcd")
+
+    def _check_links(self) -> None:
+        if self.election_timeout_ms and self.election_timeout_ms not in ELECTION_MS:
+            raise ConfigurationError(
+                f"election_timeout_ms must be from {ELECTION_MS[0]} to {ELECTION_MS[-1]}, not "
+                f"{self.election_timeout_ms}"
+            )
+        if self.recovery_mbit < 1:
+            raise ConfigurationError("recovery_mbit must be at least 1")
 
     @property
     def address(self) -> str:
@@ -262,6 +280,14 @@ class Tuning(msgspec.Struct, frozen=True, kw_only=True):
     maps: MapTuning = MapTuning()
     gossip: GossipConfig | None = GossipConfig()
     """None: no gossip."""
+
+    def with_settings(self, config: NodeConfig) -> Tuning:
+        """Return it with the election timeout that the user has set, if any."""
+        if not (election := config.election_timeout_ms * MILLISECOND):
+            return self
+        heartbeat = election // HEARTBEATS
+        raft = msgspec.structs.replace(self.raft, election_ns=election, heartbeat_ns=heartbeat)
+        return msgspec.structs.replace(self, raft=raft)
 
 
 def is_loopback(address: str) -> bool:

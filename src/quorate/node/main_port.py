@@ -47,6 +47,7 @@ class MainPort:
         self._config = context.config
         self._store = store
         self._peers = peers
+        self._inbox = inbox
         self._authenticator = authenticator
         self._requests = requests
         events = ListenerEvents(
@@ -91,6 +92,7 @@ class MainPort:
     def _on_open(self, connection: Connection, hello: Hello) -> None:
         if hello.role is not Role.CLIENT:
             self._peers.on_accepted(hello)
+            self._peers.links.accept(connection, hello, self._inbox.received)
             return
         self._authenticator.meet(connection, hello)
         connection.on_frames = self._requests.received

@@ -64,7 +64,8 @@ class Node:
         ports: Ports | None = None,
     ) -> None:
         self.config = config
-        context = NodeContext(config, tuning or Tuning(), ports or real_ports(), self._fail)
+        tuning = (tuning or Tuning()).with_settings(config)
+        context = NodeContext(config, tuning, ports or real_ports(), self._fail)
         self._context = context
         self._store = StoreReplica(context, limits or Limits())
         self._parts = Assembly(context, self._store)

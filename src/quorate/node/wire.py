@@ -23,7 +23,7 @@ from quorate.node.members.newer_accounts import AccountsSent, WantsAccounts
 from quorate.node.monitoring.survey import SurveyMessage
 from quorate.node.services import SERVICES
 from quorate.protocol.raft import Message
-from quorate.protocol.raft.messages import SnapshotChunk
+from quorate.protocol.raft.messages import AppendRequest, CommitAdvanced, SnapshotChunk
 
 
 def _union(kinds: Iterable[Any]) -> Any:
@@ -51,8 +51,11 @@ decode_messages: Final[Callable[[Any], list[tuple[int, Any]]]] = msgspec.msgpack
 ).decode
 """Returns the messages of a frame, each with the number of its group."""
 
-BULK_MESSAGES: Final[frozenset[type]] = frozenset(
+RECOVERY_MESSAGES: Final[frozenset[type]] = frozenset(
     (SnapshotChunk, *(kind for each in SERVICES for kind in each.bulk_messages))
+)
+ORDERED_MESSAGES: Final[frozenset[type]] = frozenset(
+    (AppendRequest, CommitAdvanced, *(kind for each in SERVICES for kind in each.ordered_messages))
 )
 UNORDERED_MESSAGES: Final = frozenset(kind for each in SERVICES for kind in each.unordered_messages)
 VERSIONS: Final = {HOSTING: HOSTING_VERSION} | {each.name: each.version for each in SERVICES}

@@ -298,6 +298,7 @@ class _Operation:
         if ending is None:
             return
         if ending.result is Result.DONE:
+            operations.hurry(self.number)
             self.done(ending)
         elif ending.result is Result.MOVED:
             self.coordinator.when_known(

@@ -7,6 +7,7 @@ hints is limited, and anti-entropy finds what a lost hint would have delivered.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 from quorate.dht.messages import Reply, StoreHint
@@ -22,7 +23,6 @@ HINTS: Final = LOCAL + b"hint"
 HINTS_MAX: Final = 100_000
 """The most hints for one node."""
 PAGE: Final = 256
-RPC_TIMEOUT_NS: Final = 2_000_000_000
 
 
 class HintedHandoff:
@@ -76,58 +76,27 @@ class HintedHandoff:
             self._counts.pop(node, None)
             return
         records = tuple((key[len(prefix) :], record) for key, record in page)
-        self.operations.begin(lambda number: _Delivery(self, number, node, epoch, records))
+        self.operations.request(
+            node,
+            lambda number: Store(number, epoch, records),
+            partial(self._on_reply, node, epoch, records),
+        )
 
     def _end(self, node: int) -> None:
         self._delivering.pop(node, None)
 
-    def delivered(self, node: int, epoch: int, records: Sequence[tuple[bytes, bytes]]) -> None:
+    def _on_reply(
+        self, node: int, epoch: int, records: Sequence[tuple[bytes, bytes]], reply: Reply | None
+    ) -> None:
         """Delete delivered records, unless they were replaced by newer ones; send the next."""
+        if not isinstance(reply, Stored):
+            self._end(node)  # until it is reached again
+            return
         prefix = _prefix(node)
         get = self._storage.get
         done = [(prefix + key, None) for key, record in records if get(prefix + key) == record]
         self._storage.write(done, _nothing)
         self._next(node, epoch)
-
-    def failed(self, node: int) -> None:
-        """Stop delivering to a node until it is reached again."""
-        self._end(node)
-
-
-class _Delivery:
-    """The operation that delivers one page of hints."""
-
-    def __init__(
-        self,
-        hints: HintedHandoff,
-        number: int,
-        node: int,
-        epoch: int,
-        records: tuple[tuple[bytes, bytes], ...],
-    ) -> None:
-        self._hints = hints
-        self._number = number
-        self._node = node
-        self._epoch = epoch
-        self._records = records
-        self._sent = False
-
-    def time_out(self, at: int) -> None:
-        operations = self._hints.operations
-        if self._sent:
-            operations.end(self._number)
-            self._hints.failed(self._node)
-            return
-        self._sent = True
-        operations.send(self._node, Store(self._number, self._epoch, self._records))
-        operations.wake(self._number, at + RPC_TIMEOUT_NS)
-
-    def on_reply(self, _: int, __: int, reply: Reply) -> None:
-        self._hints.operations.end(self._number)
-        if isinstance(reply, Stored):
-            self._hints.delivered(self._node, self._epoch, self._records)
-        else:
-            self._hints.failed(self._node)
 
 
 def _prefix(node: int) -> bytes:

@@ -16,7 +16,7 @@ import msgspec
 
 from quorate.dht.home import HOME
 from quorate.dht.keys import name_of
-from quorate.dht.messages import MESSAGES, Message
+from quorate.dht.messages import MESSAGES, Copied, Message
 from quorate.dht.requests import (
     LISTING_VERSION,
     REQUESTS,
@@ -84,6 +84,7 @@ class Maps(Service):
     }
     waiting_reads = (AskChanges,)
     messages = unordered_messages = MESSAGES
+    bulk_messages = (Copied,)
 
     def __init__(self, host: Host, groups: Groups) -> None:
         super().__init__(host, groups)

@@ -173,7 +173,7 @@ class MapLifecycle:
             storage,
             ports,
             post=partial(self._post, storage),
-            is_up=host.peers.is_linked,
+            peers=host.peers,
             is_member=host.placement.is_member,
             on_ready=lambda epoch: None if storage.is_stopped else host.placement.ready(epoch),
             on_fatal=lambda error: None if isinstance(error, TableDamaged) else host.fail(error),

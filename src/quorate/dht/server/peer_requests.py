@@ -1,6 +1,7 @@
 """Sends requests to the owners of keys, and matches their replies to the operation that asked.
 
 Each operation has a number and a deadline. Nodes that stop replying are asked last.
+An operation's clock stands still while its request or the reply waits for a link that advances.
 Invariant: when an operation has ended, late replies to it are dropped.
 """
 
@@ -9,11 +10,13 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import chain
 from typing import Final, Protocol
 
-from quorate.dht.messages import Decision, Message, Reply, Request
+from quorate.dht.messages import Copy, Decision, Message, Reply, Request
 from quorate.dht.server.replica import Listed, Replica
+from quorate.hosting.peers import Peers
 from quorate.protocol.placement.table import Owners
 from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.ports import Clock
@@ -29,6 +32,8 @@ EAGER_NS: Final = 2 * SECOND
 """After a write that was not `QUICK_NS`, all owners get writes at once for so long."""
 RPC_TIMEOUT_NS: Final = 2 * SECOND
 """How long `ask` waits for the reply of one owner."""
+PAUSED_NS_MAX: Final = 60 * SECOND
+"""Other operations may keep a link busy for ever, and a reply may be lost all the same."""
 PATIENCE_NS: Final = 1_000_000
 """The pause between retries, for each running operation."""
 
@@ -48,10 +53,25 @@ class PeerOperation(Protocol):
 class _Running:
     """An operation with its deadline and its timer."""
 
-    __slots__ = ("course", "deadline", "timer", "timer_at")
+    __slots__ = (
+        "asked",
+        "course",
+        "deadline",
+        "fired_at",
+        "is_awaited",
+        "paused",
+        "timer",
+        "timer_at",
+    )
 
-    def __init__(self, course: PeerOperation) -> None:
+    def __init__(self, course: PeerOperation, at: int) -> None:
         self.course = course
+        self.asked: dict[int, tuple[Request, int]] = {}
+        """The last request to each node that has not replied, and when it was sent."""
+        self.is_awaited = True
+        self.fired_at = at
+        self.paused = 0
+        """How far its clock is behind."""
         self.deadline = 0
         self.timer: asyncio.TimerHandle | None = None
         self.timer_at = 0
@@ -66,14 +86,14 @@ class PeerRequests:
         replica: Replica,
         clock: Clock,
         post: Callable[[int, Message], None],
-        is_up: Callable[[int], bool],
+        peers: Peers,
     ) -> None:
         self.node = node
         self.now = clock.monotonic
         self.go_on = replica.go_on
         self._replica = replica
         self._post = post
-        self._is_up = is_up
+        self._peers = peers
         self._running: dict[int, _Running] = {}
         self.last = 0
         """The number of the last operation."""
@@ -93,8 +113,18 @@ class PeerRequests:
         """Start an operation, made by `make` from its number."""
         self.last += 1
         course = make(self.last)
-        self._running[self.last] = _Running(course)
-        course.time_out(self.now())
+        now = self.now()
+        self._running[self.last] = _Running(course, now)
+        course.time_out(now)
+
+    def request(self, node: int, make: Callable[[int], Request], done: Done) -> None:
+        """Send one request to one owner. `done` gets its reply, or None if none comes in time."""
+        self.begin(lambda number: _SingleRequest(self, number, node, make(number), done))
+
+    def hurry(self, operation: int) -> None:
+        """Stop waiting for slow links: the caller has its answer, and hints do the rest."""
+        if (running := self._running.get(operation)) is not None:
+            running.is_awaited = False
 
     def end(self, operation: int) -> None:
         """End an operation: its timer stops, and late replies are dropped."""
@@ -118,11 +148,13 @@ class PeerRequests:
         """
         if node == self.node:
             return True
-        if not self._is_up(node):
+        if not self._peers.is_linked(node):
             self._silent_since.pop(node, None)
             return False
         since, now = self._silent_since.get(node), self.now()
-        return since is None or now - since < SILENCE_NS or now - self._asked[node] >= SILENCE_NS
+        if since is None or now - since < SILENCE_NS or now - self._asked[node] >= SILENCE_NS:
+            return True
+        return self._peers.is_moving(node)
 
     def preference(self, owners: Owners) -> list[int]:
         """Return the owners in the order in which to ask them; unreachable ones come last.
@@ -154,10 +186,16 @@ class PeerRequests:
         """Send a request to an owner. On its way to another node it may get lost."""
         if node == self.node:
             self._replica.receive(request, self._on_own_reply)
-        else:
-            self._asked[node] = now = self.now()
-            self._silent_since.setdefault(node, now)
-            self._post(node, request)
+            return
+        now = self.now()
+        if (running := self._running.get(request.operation)) is not None:
+            last = running.asked.get(node)
+            if last is not None and self._is_on_its_way(node, now - last[1]) and last[0] == request:
+                return
+            running.asked[node] = request, now
+        self._asked[node] = now
+        self._silent_since.setdefault(node, now)
+        self._post(node, request)
 
     def spare_owners(self, owners: Owners, at: int) -> Sequence[int]:
         """Return the owners that may get a quorum write later. None, unless all goes quickly."""
@@ -195,14 +233,15 @@ class PeerRequests:
             self.on_recovered(sender)
         running = self._running.get(reply.operation)
         if running is not None:
-            running.course.on_reply(self.now(), sender, reply)
+            running.asked.pop(sender, None)
+            running.course.on_reply(self.now() - running.paused, sender, reply)
 
     def wake(self, operation: int, deadline: int) -> None:
         """Set an operation's deadline: `time_out` is called then. 0 changes nothing."""
         running = self._running.get(operation)
         if running is None or not deadline:
             return
-        running.deadline = deadline
+        running.deadline = deadline = deadline + running.paused
         if running.timer is not None:
             if running.timer_at <= deadline:
                 # `_fire` arms the timer again if it is too early; most operations end before that.
@@ -221,6 +260,20 @@ class PeerRequests:
     def _is_silent(self, node: int) -> bool:
         return not self.reaches(node)
 
+    def _is_on_its_way(self, node: int, waited: int) -> bool:
+        """Return whether a request needs no retry yet, which would only slow the link down."""
+        is_early = waited < 2 * SECOND * self._peers.round_trip(node)
+        return is_early or (waited < PAUSED_NS_MAX and self._peers.is_moving(node))
+
+    def _waits_for_link(self, running: _Running) -> bool:
+        may_pause = running.is_awaited and running.paused < PAUSED_NS_MAX
+        return any(
+            self._peers.is_moving(node, for_recovery=True)
+            if type(request) is Copy
+            else may_pause and self._peers.is_moving(node)
+            for node, (request, _) in running.asked.items()
+        )
+
     def _arm(self, operation: int, running: _Running) -> None:
         running.timer_at = running.deadline
         delay = max((running.deadline - self.now()) / SECOND, SHORTEST_DELAY)
@@ -229,10 +282,14 @@ class PeerRequests:
     def _fire(self, operation: int) -> None:
         running = self._running[operation]
         running.timer = None
-        if running.deadline > self.now():
+        now = self.now()
+        if running.deadline > now:
             self._arm(operation, running)
-        else:
-            running.course.time_out(self.now())
+            return
+        if self._waits_for_link(running):
+            running.paused += now - running.fired_at
+        running.fired_at = now
+        running.course.time_out(now - running.paused)
 
     def _on_own_reply(self, reply: Reply) -> None:
         """Queue this node's own reply until the step that sent the request has ended."""
@@ -251,12 +308,7 @@ async def ask(operations: PeerRequests, node: int, make: Callable[[int], Request
     if not operations.reaches(node):
         return None
 
-    def begin(done: Done) -> None:
-        operations.begin(
-            lambda number: _SingleRequest(operations, number, node, make(number), done)
-        )
-
-    return await result_of(begin)
+    return await result_of(partial(operations.request, node, make))
 
 
 class _SingleRequest:
@@ -270,16 +322,17 @@ class _SingleRequest:
         self._node = node
         self._request = request
         self._done = done
-        self._asked = False
+        self._until = 0
 
     def time_out(self, at: int) -> None:
-        """Send the request at the first call; at the second, give up."""
-        if self._asked:
+        """Send the request at the first call, and give up once its time is over."""
+        if not self._until:
+            self._until = at + RPC_TIMEOUT_NS
+            self._operations.send(self._node, self._request)
+        if at < self._until:
+            self._operations.wake(self._number, min(at + RPC_TIMEOUT_NS // 4, self._until))
+        else:
             self._end(None)
-            return
-        self._asked = True
-        self._operations.wake(self._number, at + RPC_TIMEOUT_NS)
-        self._operations.send(self._node, self._request)
 
     def on_reply(self, _: int, __: int, reply: Reply) -> None:
         """End with the owner's reply."""

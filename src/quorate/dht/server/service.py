@@ -84,6 +84,7 @@ from quorate.dht.server.serial_coordinator import (
 )
 from quorate.dht.server.validation import check_request
 from quorate.hosting.cluster_time import ClusterTime
+from quorate.hosting.peers import Peers
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.protocol.leaderless import (
@@ -152,7 +153,7 @@ class Repairing(msgspec.Struct, frozen=True):
 class MapService:
     """Serves the maps of one node.
 
-    `post` sends a message to another node; it may get lost. `is_up` tells if a node is connected,
+    `post` sends a message to another node; it may get lost. `peers` tells if a node is connected,
     `is_member` if it belongs to the cluster. When this node has fetched all partitions that a
     placement gives it, `on_ready` is called with the placement's epoch.
     """
@@ -164,7 +165,7 @@ class MapService:
         ports: Ports,
         *,
         post: Callable[[int, Message], None],
-        is_up: Callable[[int], bool],
+        peers: Peers,
         is_member: Callable[[int], bool],
         on_ready: Callable[[int], None],
         on_fatal: Callable[[BaseException], None],
@@ -180,7 +181,7 @@ class MapService:
         self._clock = HybridClock(node, storage, ports, time)
         self._replica = Replica(storage, self._clock, self._epoch)
         self._votes = PacedVotes(self._answer)
-        self._operations = PeerRequests(node, self._replica, ports.clock, post, is_up)
+        self._operations = PeerRequests(node, self._replica, ports.clock, post, peers)
         self._hints = HintedHandoff(storage, self._operations)
         self._operations.on_recovered = self.met
         self._replica.add(StoreHint, self._hints.store_hint)

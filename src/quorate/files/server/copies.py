@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Callable
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import aclosing, contextmanager
 from functools import partial
 from typing import Any, Final
 
@@ -14,17 +16,20 @@ from quorate.files.messages import AskPiece, FileMessage, Piece, TakeChunk, Take
 from quorate.files.requests import PIECE_BYTES
 from quorate.files.server.chunk_store import Claim
 from quorate.files.server.service import FileService, Place
+from quorate.hosting.peers import Peers
 from quorate.hosting.scrub import paced
 from quorate.runtime.concurrency.tasks import TaskScope, result_of
 from quorate.runtime.disk.disk_errors import lacks_resources
 
 PIECE_SECONDS: Final = 3.0
-"""How long another node may take to send a piece, before it is asked again."""
+"""How long another node may send nothing, before it is asked again."""
 RESOURCES_SECONDS: Final = 0.25
 """How long a verification waits if the process has no descriptor for it."""
 PIECE_TRIES: Final = 4
 CHUNK_SECONDS: Final = 10.0
-"""How long to wait for a node that gets a chunk. It goes on, and can be asked again."""
+"""How long to wait for news of a node that gets a chunk. It goes on, and can be asked again."""
+PIECES_AHEAD: Final = 16
+"""So many pieces may be on their way to this node, besides one of each chunk."""
 VERIFIED_MAX: Final = 1_000
 
 
@@ -32,8 +37,14 @@ class Copies:
     """The copies that one node makes and gives. `post(node, message)` sends a message."""
 
     def __init__(
-        self, service: FileService, post: Callable[[int, FileMessage], None], scope: TaskScope
+        self,
+        service: FileService,
+        post: Callable[[int, FileMessage], None],
+        scope: TaskScope,
+        peers: Peers,
     ) -> None:
+        self._peers = peers
+        self._pieces_ahead = 0
         self._service = service
         self._post = post
         self._scope = scope
@@ -62,10 +73,15 @@ class Copies:
 
         Returns None if the node does not answer.
         """
-        answer = await self._ask(
-            node, lambda number: TakeChunk(number, *place, source, entry, revision), CHUNK_SECONDS
-        )
-        return answer.is_here if isinstance(answer, Taken) else None
+        while True:
+            with self._answer() as (number, answer):
+                wanted = TakeChunk(number, *place, source, entry, revision, wants_progress=True)
+                self._post(node, wanted)
+                await asyncio.wait((answer,), timeout=CHUNK_SECONDS)
+            if not answer.done() or not isinstance(taken := answer.result(), Taken):
+                return None
+            if not taken.goes_on:
+                return taken.is_here
 
     async def fetch(self, place: Place, source: int, claim: Claim) -> bool:
         """Get a chunk from another node if needed. Return whether a good copy is here then."""
@@ -103,31 +119,56 @@ class Copies:
     async def _download(self, place: Place, source: int, claim: Claim) -> bool:
         if not self._service.store.is_writable:
             return False
-        offset = 0
-        piece = await self._piece(place, source, offset)
-        while piece is not None and piece.data:
-            following = await self._piece(place, source, offset + len(piece.data))
-            if following is None:
-                return False
-            write = partial(
-                self._service.write,
-                place,
-                offset,
-                piece.data,
-                piece.sums,
-                claim,
-                ends=not following.data,
-            )
-            if await result_of(write) is not None:
-                return False
-            offset += len(piece.data)
-            piece = following
-        return offset > 0
+        offset, held = 0, None
+        async with aclosing(self._pieces(place, source)) as pieces:
+            async for piece in pieces:
+                # Only the next piece tells whether a full one is the last.
+                if held is not None:
+                    if not await self._write(place, offset, held, claim, ends=not piece.data):
+                        return False
+                    offset += len(held.data)
+                if not piece.data:
+                    return offset > 0
+                if len(piece.data) < PIECE_BYTES:
+                    return await self._write(place, offset, piece, claim, ends=True)
+                held = piece
+        return False
+
+    async def _write(
+        self, place: Place, offset: int, piece: Piece, claim: Claim, *, ends: bool
+    ) -> bool:
+        write = partial(
+            self._service.write, place, offset, piece.data, piece.sums, claim, ends=ends
+        )
+        return await result_of(write) is None
+
+    async def _pieces(self, place: Place, source: int) -> AsyncGenerator[Piece]:
+        """Yield a chunk's pieces until one fails. The more have come, the more are asked for."""
+        asked: deque[asyncio.Task[Piece | None]] = deque()
+        offsets = itertools.count(0, PIECE_BYTES)
+        try:
+            for count in itertools.count():
+                while not asked or (len(asked) <= 2 * count and self._pieces_ahead < PIECES_AHEAD):
+                    self._pieces_ahead += bool(asked)
+                    asked.append(asyncio.create_task(self._piece(place, source, next(offsets))))
+                piece = await asked[0]
+                asked.popleft()
+                self._pieces_ahead -= bool(asked)
+                if piece is None:
+                    return
+                yield piece
+        finally:
+            self._pieces_ahead -= max(len(asked) - 1, 0)
+            for task in asked:
+                task.cancel()
 
     async def _take(self, sender: int, wanted: TakeChunk) -> None:
         place = wanted.file, wanted.chunk
         is_new = place not in self._taking
         self._taking[place] = sender, wanted.number
+        if wanted.wants_progress:
+            loop = asyncio.get_running_loop()
+            loop.call_later(CHUNK_SECONDS / 2, self._report_progress, sender, wanted)
         if not is_new:
             return
         is_here = False
@@ -140,27 +181,28 @@ class Copies:
             node, number = self._taking.pop(place)
             self._post(node, Taken(number, is_here))
 
+    def _report_progress(self, sender: int, wanted: TakeChunk) -> None:
+        is_open = self._taking.get((wanted.file, wanted.chunk)) == (sender, wanted.number)
+        if is_open and self._peers.is_moving(wanted.source, for_recovery=True):
+            self._post(sender, Taken(wanted.number, is_here=False, goes_on=True))
+
     async def _piece(self, place: Place, source: int, offset: int) -> Piece | None:
         """Return a piece; None if the other node does not have it, or a damaged one."""
         for _ in range(PIECE_TRIES):
-            answer = await self._ask(
-                source, lambda number: AskPiece(number, *place, offset), PIECE_SECONDS
-            )
-            if isinstance(answer, Piece):
-                is_good = answer.is_here and are_right(answer.data, answer.sums)
-                return answer if is_good else None
+            with self._answer() as (number, answer):
+                self._post(source, AskPiece(number, *place, offset))
+                piece = await self._peers.bulk_answer(source, answer, PIECE_SECONDS)
+            if isinstance(piece, Piece):
+                return piece if piece.is_here and are_right(piece.data, piece.sums) else None
         return None
 
-    async def _ask(self, node: int, make: Callable[[int], FileMessage], seconds: float) -> Any:
-        """Return a node's answer, or None if there is none in time."""
+    @contextmanager
+    def _answer(self) -> Iterator[tuple[int, asyncio.Future[Any]]]:
+        """Return the number for a message, and the future of its answer."""
         number = next(self._numbers)
         waiting = self._waiting[number] = asyncio.get_running_loop().create_future()
-        self._post(node, make(number))
         try:
-            async with asyncio.timeout(seconds):
-                return await waiting
-        except TimeoutError:
-            return None
+            yield number, waiting
         finally:
             self._waiting.pop(number, None)
 

@@ -485,7 +485,7 @@ class Files(Service):
             await asyncio.sleep(TABLE_POLL_SECONDS)
 
     def _begin_copies(self, service: FileService) -> None:
-        self._copies = Copies(service, self.host.post, self._scope)
+        self._copies = Copies(service, self.host.post, self._scope, self.host.peers)
         self._scrubber = Scrubber(service, self._copies, lambda: self.host.time.now_ms)
         self._supervise(self._scrubber.run, "files-progress")
         early, self._early = self._early, []

@@ -14,7 +14,8 @@ from quorate.kv.commands import Refusal, RefusalCode
 ENTRY_BYTES: Final = 1024 * 1024
 """Writes share an entry up to this size, so that it holds up a link only briefly."""
 IN_FLIGHT_MAX: Final = 2
-IN_FLIGHT_BYTES: Final = 4 * 1024 * 1024
+"""Unless they are full: small writes gain by waiting for each other, large ones lose the link."""
+IN_FLIGHT_BYTES: Final = 8 * 1024 * 1024
 QUEUED_BYTES_MAX: Final = 32 * 1024 * 1024
 BUSY: Final = Refusal(RefusalCode.UNAVAILABLE, "too many writes are queued on this node: try again")
 
@@ -96,7 +97,9 @@ class Batcher(Generic[Write, Outcome]):
             self._refuse_all()
             return
         queue = self._queue
-        is_busy = self._in_flight >= IN_FLIGHT_MAX or self._in_flight_bytes > IN_FLIGHT_BYTES
+        is_busy = self._in_flight_bytes > IN_FLIGHT_BYTES or (
+            self._in_flight >= IN_FLIGHT_MAX and self._queued_bytes < ENTRY_BYTES // 2
+        )
         if not queue or is_busy or self._log.has_waiting_proposal:
             return
         if not self._entries.may_propose(queue[0].write):

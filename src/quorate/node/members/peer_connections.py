@@ -7,6 +7,7 @@ from typing import Final
 
 from quorate.errors import HandshakeRefused
 from quorate.hosting.peers import Peers
+from quorate.kv.versions import HOSTING, RECEIPTS_VERSION
 from quorate.node.context import NodeContext
 from quorate.node.members.addresses import HAS_MOVED, Addresses
 from quorate.node.members.admission import (
@@ -36,6 +37,7 @@ from quorate.runtime.transport.peer_links import PeerLinks
 from quorate.runtime.transport.tls import ReloadingContext, TlsFiles
 
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
+BYTES_IN_MEGABIT: Final = 125_000
 
 
 class PeerConnections:
@@ -83,8 +85,13 @@ class PeerConnections:
             on_down=self.on_down,
             on_denied=self.view.denied,
             on_error=lambda _, error: context.fail(error),
+            has_receipts=lambda welcome: welcome.services.get(HOSTING, 0) >= RECEIPTS_VERSION,
         )
-        self.links = PeerLinks(dialer, self._hello, context.ports.randomness, events)
+        rate = context.config.recovery_mbit * BYTES_IN_MEGABIT
+        self.links = PeerLinks(
+            dialer, self._hello, context.ports.randomness, events, recovery_bytes_per_second=rate
+        )
+        self.view.is_moving, self.view.round_trip = self.links.is_moving, self.links.round_trip
         self.participation.links = self.links
         self._outbox.connect(self.links)
         gossip.connect(self.links)
@@ -117,7 +124,6 @@ class PeerConnections:
         """Dial back a node that has connected, at the address that it names."""
         if self._known.introduce(hello.node_id, hello.address) or self._addresses.hear(hello):
             self._update_links()
-        self.links.dial_now(hello.node_id)
 
     def on_configuration(self) -> None:
         """Follow a change of the members."""

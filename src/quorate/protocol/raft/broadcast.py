@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.protocol.quorum import has_quorum
-from quorate.protocol.raft.core import PROBE, REPLICATE, UNKNOWN, Core, Progress
+from quorate.protocol.raft.core import PROBE, REPLICATE, Core, Progress
 from quorate.protocol.raft.messages import (
     AppendRequest,
     CommitAdvanced,
@@ -23,6 +23,8 @@ from quorate.protocol.raft.step import SendEvicted
 
 ENTRY_OVERHEAD_BYTES: Final = 16
 """What an entry takes in a message in addition to its data."""
+PROBE_BYTES_MAX: Final = 16 * 1024
+"""A probe has no entries if they are larger, since the follower may refuse them."""
 ANSWER_DIVISOR: Final = 4
 """The preferred followers must answer within the commit delay divided by this number."""
 
@@ -54,7 +56,6 @@ def send_empty_append(core: Core, node: int) -> None:
     if previous_term is None:
         _begin_snapshot(core, node, progress)
         return
-    progress.sent_at = core.now
     core.send(
         node,
         AppendRequest(
@@ -83,8 +84,7 @@ def offer_snapshot(core: Core, node: int) -> None:
     """Ask a follower how much of the snapshot it has, so that the transfer resumes there."""
     progress = core.progress[node]
     assert progress.snapshot is not None
-    progress.retried_at = core.now
-    progress.offset = UNKNOWN
+    progress.become_snapshot(progress.snapshot, core.now)
     core.send(node, SnapshotChunk(core.term, progress.snapshot, 0, b""))
 
 
@@ -92,6 +92,7 @@ def window_open(core: Core, progress: Progress) -> bool:
     """Return whether a follower's window has space for another message."""
     return (
         len(progress.in_flight) < core.config.window_messages
+        and progress.in_flight_bytes < progress.window
         and progress.in_flight_bytes < core.config.window_bytes
     )
 
@@ -105,6 +106,10 @@ def _send_entries(core: Core, node: int, progress: Progress) -> bool:
         return False
     first = progress.next
     last = core.log.head_of(first, core.config.append_bytes_max)
+    size = core.log.size_of(first, last, ENTRY_OVERHEAD_BYTES)
+    if size > PROBE_BYTES_MAX and progress.state is PROBE:
+        send_empty_append(core, node)
+        return True
     evicted = first <= core.log.evicted_index
     entries = () if evicted else tuple(core.log.between(first, last))
     request = AppendRequest(
@@ -115,9 +120,12 @@ def _send_entries(core: Core, node: int, progress: Progress) -> bool:
     else:
         core.send(node, request)
     progress.sent_commit = core.commit
-    progress.sent_at = core.now
     if progress.state is REPLICATE:
-        progress.sent(last, core.log.size_of(first, last, ENTRY_OVERHEAD_BYTES))
+        # Entries stand in for a heartbeat only while they don't wait for the link.
+        if not progress.is_overdue(core.now - core.config.heartbeat_ns // 2):
+            progress.sent_at = core.now
+        progress.next = last + 1
+        progress.sent(last, size, core.now)
     return True
 
 

@@ -36,6 +36,9 @@ PROBE: Final = ProgressState.PROBE
 
 
 UNKNOWN: Final = -1
+WINDOW_BYTES_FIRST: Final = 2 * 1024 * 1024
+SLOW_NS: Final = 1_000_000_000
+"""A follower's window grows while messages are acknowledged sooner, and shrinks otherwise."""
 
 
 class Progress:
@@ -48,16 +51,19 @@ class Progress:
         "heard_at",
         "in_flight",
         "in_flight_bytes",
+        "loading",
         "match",
         "next",
         "offset",
         "paused",
+        "pipelines",
         "retried_at",
         "round",
         "sent_at",
         "sent_commit",
         "snapshot",
         "state",
+        "window",
     )
 
     def __init__(self, next_index: int, at: int) -> None:
@@ -65,15 +71,21 @@ class Progress:
         self.match = 0
         self.next = next_index
         self.paused = False
-        self.in_flight: deque[tuple[int, int]] = deque()
+        self.in_flight: deque[tuple[int, int, int]] = deque()
+        """For each unanswered message: its last index or offset, its size, and when it was sent."""
         self.in_flight_bytes = 0
+        self.window = WINDOW_BYTES_FIRST
         self.heard_at = at
         self.sent_at = at
-        """When the leader last sent a message that needs an answer."""
+        """When the leader last sent a message that needs an answer, and that nothing holds up."""
         self.round = 0
         self.snapshot: SnapshotIdentity | None = None
         self.offset = UNKNOWN
         """How much of the snapshot the follower has, or UNKNOWN until it tells."""
+        self.loading = UNKNOWN
+        """The offset of the chunk that is being read for it."""
+        self.pipelines = False
+        """Whether it takes a chunk before it has answered the last one. Older releases don't."""
         self.retried_at = 0
         """When the leader last checked whether messages were lost."""
         self.sent_commit = 0
@@ -99,34 +111,48 @@ class Progress:
         """Start to wait until the follower has installed a snapshot."""
         self.state = ProgressState.SNAPSHOT
         self.snapshot = snapshot
-        self.offset = UNKNOWN
+        self.offset = self.loading = UNKNOWN
         self.retried_at = at
         self._clear_window()
 
-    def sent(self, last_index: int, size: int) -> None:
-        """Record a pipelined message whose last entry is `last_index`."""
-        self.next = last_index + 1
-        self.in_flight.append((last_index, size))
+    def sent(self, end: int, size: int, at: int) -> None:
+        """Record a pipelined message, by its last index, or the offset after its chunk."""
+        self.in_flight.append((end, size, at))
         self.in_flight_bytes += size
 
-    def acknowledged(self, match: int) -> bool:
+    def arrived(self, end: int, at: int) -> None:
+        """Take the messages up to this index or offset out of the window.
+
+        The window follows the link, so that a thin one never has many seconds of data waiting.
+        """
+        in_flight = self.in_flight
+        was_full = self.in_flight_bytes >= self.window
+        while in_flight and in_flight[0][0] <= end:
+            _, size, sent_at = in_flight.popleft()
+            self.in_flight_bytes -= size
+            if at - sent_at >= SLOW_NS:
+                self.window = max(self.window - size, WINDOW_BYTES_FIRST)
+            elif was_full:
+                self.window += size
+
+    def acknowledged(self, match: int, at: int) -> bool:
         """Record that the follower has everything up to `match` on disk; return if that is new."""
-        while self.in_flight and self.in_flight[0][0] <= match:
-            self.in_flight_bytes -= self.in_flight.popleft()[1]
+        if self.state is REPLICATE:
+            self.arrived(match, at)
         if match <= self.match:
             return False
         self.match = match
         self.next = max(self.next, match + 1)
         return True
 
-    def free_oldest(self) -> None:
-        """Free space for one message in the window, since its reply may have been lost."""
-        if self.in_flight:
-            self.in_flight_bytes -= self.in_flight.popleft()[1]
+    def is_overdue(self, since: int) -> bool:
+        """Return whether a message that was sent before this time has no answer yet."""
+        return bool(self.in_flight) and self.in_flight[0][2] <= since
 
     def _clear_window(self) -> None:
         self.in_flight.clear()
         self.in_flight_bytes = 0
+        self.window = WINDOW_BYTES_FIRST
 
 
 NEVER = -(1 << 62)

@@ -139,7 +139,7 @@ class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
 
 class SnapshotChunk(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8):
-    """Part of a snapshot file. Without data, it asks how much the follower already has."""
+    """Part of a snapshot file. Without data, it asks how much the follower has by now."""
 
     term: int
     snapshot: SnapshotIdentity
@@ -153,6 +153,9 @@ class SnapshotReply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     term: int
     index: int
     offset: int
+    expected: int = -1
+    """Where the chunk that it answers ends. If that is further, an earlier one was lost. Older
+    releases don't tell."""
 
 
 class TimeoutNow(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=10):

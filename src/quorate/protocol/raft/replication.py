@@ -186,7 +186,7 @@ def handle_append_reply(core: Core, sender: int, message: AppendReply) -> None:
         return
     progress.heard_at = core.now
     waited = progress.state is not REPLICATE or not window_open(core, progress)
-    advanced = progress.acknowledged(message.match)
+    advanced = progress.acknowledged(message.match, core.now)
     if progress.state is ProgressState.SNAPSHOT:
         leave_snapshot(core, sender, progress)
     elif progress.state is PROBE:
@@ -242,12 +242,12 @@ def _resume(core: Core, sender: int, progress: Progress) -> None:
         retry_stalled(core, sender, progress)
         return
     progress.retried_at = core.now
-    progress.paused = False
-    if progress.state is REPLICATE and progress.next > core.log.last_index:
+    # Heartbeats overtake entries, which may only be slow. An empty message follows them on their
+    # way, so its answer tells if they were lost, and nothing is sent twice without need.
+    send_append(core, sender)
+    is_waiting = progress.state is PROBE or progress.is_overdue(core.now - core.config.heartbeat_ns)
+    if is_waiting and progress.snapshot is None:
         send_empty_append(core, sender)
-    else:
-        progress.free_oldest()
-        send_append(core, sender)
 
 
 def maybe_hand_over(core: Core, sender: int) -> None:

@@ -1,7 +1,7 @@
 """Sends a snapshot to a follower that lags too far behind, and compacts the log.
 
 A follower needs a snapshot when the leader's log no longer has the next entry for it. The file is
-sent in chunks, one at a time per follower. The follower reports how much it has, so a transfer
+sent in chunks, within the follower's window. The follower reports how much it has, so a transfer
 resumes after a lost message, a reconnect, a restart or a new leader, as long as the snapshot's
 identity is the same. The follower acknowledges the log up to the snapshot only when the whole file
 is verified, on disk and loaded into the state machine.
@@ -9,8 +9,13 @@ is verified, on disk and loaded into the state machine.
 
 from __future__ import annotations
 
-from quorate.protocol.raft.broadcast import ENTRY_OVERHEAD_BYTES, offer_snapshot, send_append
-from quorate.protocol.raft.core import Core, Progress, ProgressState
+from quorate.protocol.raft.broadcast import (
+    ENTRY_OVERHEAD_BYTES,
+    offer_snapshot,
+    send_append,
+    window_open,
+)
+from quorate.protocol.raft.core import UNKNOWN, Core, Progress
 from quorate.protocol.raft.messages import AppendReply, SnapshotChunk, SnapshotReply
 from quorate.protocol.raft.step import (
     LEADER,
@@ -82,41 +87,66 @@ def _log_is_cheaper(core: Core, index: int) -> bool:
 def handle_chunk_loaded(core: Core, event: ChunkLoaded) -> None:
     """Send a chunk that was read from disk, if the follower still waits for it."""
     progress = core.progress.get(event.node)
-    if progress is None or progress.snapshot != event.snapshot:
+    if progress is None or progress.snapshot != event.snapshot or progress.loading != event.offset:
         return
     if not event.data:
         progress.become_probe()
         return
-    progress.retried_at = core.now
+    progress.retried_at, progress.loading = core.now, UNKNOWN
+    progress.sent(event.offset + len(event.data), len(event.data), core.now)
     core.send(event.node, SnapshotChunk(core.term, event.snapshot, event.offset, event.data))
+    _load_next(core, event.node, progress)
 
 
 def handle_snapshot_reply(core: Core, sender: int, message: SnapshotReply) -> None:
-    """Read the next chunk for a follower, from where it is."""
+    """Go on from where a follower is, or ask it anew if a chunk was lost."""
     progress = core.progress.get(sender)
     if progress is None or core.role is not LEADER or progress.snapshot is None:
         return
     if progress.snapshot.index != message.index:
         return
-    if message.offset <= progress.offset:
+    if progress.offset == UNKNOWN:
+        if message.expected > 0:
+            return  # it answers a chunk from before the offer
+    elif message.offset < message.expected:
+        offer_snapshot(core, sender)
+        return
+    elif message.offset <= progress.offset:
         # A repeated answer. Another chunk for each would be answered as well, and so on for ever.
         return
-    progress.heard_at = core.now
-    progress.retried_at = core.now
-    progress.offset = message.offset
-    remaining = progress.snapshot.size - message.offset
-    if remaining > 0:
-        size = min(remaining, core.config.chunk_bytes)
-        core.output.loads.append(LoadChunk(sender, progress.snapshot, message.offset, size))
+    progress.heard_at = progress.retried_at = core.now
+    progress.offset, progress.pipelines = message.offset, message.expected >= 0
+    progress.arrived(message.offset, core.now)
+    _load_next(core, sender, progress)
+
+
+def _sent_offset(progress: Progress) -> int:
+    return progress.in_flight[-1][0] if progress.in_flight else progress.offset
+
+
+def _load_next(core: Core, node: int, progress: Progress) -> None:
+    """Read the next chunk for a follower. One at a time, so that they leave in their order."""
+    assert progress.snapshot is not None
+    offset = _sent_offset(progress)
+    has_room = window_open(core, progress) if progress.pipelines else not progress.in_flight
+    if has_room and progress.loading == UNKNOWN and offset < progress.snapshot.size:
+        progress.loading = offset
+        size = min(progress.snapshot.size - offset, core.config.chunk_bytes)
+        core.output.loads.append(LoadChunk(node, progress.snapshot, offset, size))
 
 
 def retry_stalled(core: Core, node: int, progress: Progress) -> None:
-    """Offer the snapshot again if the transfer made no progress for an election timeout."""
-    stalled = core.now - progress.retried_at >= core.config.election_ns
-    if progress.state is ProgressState.SNAPSHOT and stalled:
-        if core.snapshot is not None and progress.snapshot != core.snapshot:
-            progress.become_snapshot(core.snapshot, core.now)
-        offer_snapshot(core, node)
+    """Check for lost chunks if the transfer made no progress for an election timeout."""
+    if progress.snapshot is None or core.now - progress.retried_at < core.config.election_ns:
+        return
+    if progress.pipelines and progress.in_flight:
+        # The chunks may only be slow. This follows them, and its answer tells.
+        progress.retried_at = core.now
+        core.send(node, SnapshotChunk(core.term, progress.snapshot, _sent_offset(progress), b""))
+        return
+    if core.snapshot is not None and progress.snapshot != core.snapshot:
+        progress.become_snapshot(core.snapshot, core.now)
+    offer_snapshot(core, node)
 
 
 def handle_snapshot_chunk(core: Core, sender: int, message: SnapshotChunk) -> None:
@@ -130,7 +160,8 @@ def handle_snapshot_chunk(core: Core, sender: int, message: SnapshotChunk) -> No
 def handle_chunk_stored(core: Core, event: ChunkStored) -> None:
     """Report to the leader how much of the file is stored."""
     if event.sender == core.leader:
-        core.send(event.sender, SnapshotReply(core.term, event.snapshot.index, event.offset))
+        reply = SnapshotReply(core.term, event.snapshot.index, event.offset, event.expected)
+        core.send(event.sender, reply)
 
 
 def handle_snapshot_installed(core: Core, event: SnapshotInstalled) -> None:

@@ -128,6 +128,8 @@ class ChunkStored(msgspec.Struct, frozen=True, gc=False):
     sender: int
     snapshot: SnapshotIdentity
     offset: int
+    expected: int = -1
+    """Where the chunk ends that has just arrived."""
 
 
 class SnapshotInstalled(msgspec.Struct, frozen=True, gc=False):

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
@@ -83,6 +84,7 @@ class GroupSnapshots:
         self._grown_bytes = 0
         self._receiver: SnapshotReceiver | None = None
         self._receiving: SnapshotIdentity | None = None
+        self._arrived: deque[StoreChunk] = deque()
         self._busy = False
         """Whether a received chunk is being stored, or the snapshot that it completes installed."""
         self._log = ThrottledLog(logger)
@@ -104,7 +106,10 @@ class GroupSnapshots:
         for store in output.stores:
             if not self._busy:
                 self._busy = True
-                self._scope.spawn(self._receive(store), name="snapshot-receive")
+                self._arrived.append(store)
+                self._scope.spawn(self._receive(), name="snapshot-receive")
+            elif store.data and len(self._arrived) < self._group.raft.core.config.window_messages:
+                self._arrived.append(store)
 
     def applied(self, entry: Entry) -> None:
         """Take a snapshot if the log has grown enough since the last one.
@@ -317,14 +322,18 @@ class GroupSnapshots:
         group = self._group
         group.step(ChunkLoaded(group.now, load.node, load.snapshot, load.offset, data))
 
-    async def _receive(self, store: StoreChunk) -> None:
+    async def _receive(self) -> None:
         try:
-            await self._store_chunk(store)
+            while self._arrived:
+                store = self._arrived.popleft()
+                if store.snapshot.index > self._group.raft.core.commit:
+                    await self._store_chunk(store)
         except DiskFull as error:
             # No answer, so that the leader sends the chunk again. The received part is kept.
             self._log.error(f"no snapshot was received: {error}")
             await asyncio.sleep(RECEIVE_RETRY_SECONDS)
         finally:
+            self._arrived.clear()
             self._busy = False
 
     async def _store_chunk(self, store: StoreChunk) -> None:
@@ -336,9 +345,9 @@ class GroupSnapshots:
             self._receiver, self._receiving = receiver, store.snapshot
         if store.data and store.offset == receiver.offset:
             await self._background.run(receiver.write, store.offset, store.data)
-        held = receiver.offset
+        held, expected = receiver.offset, store.offset + len(store.data)
         if held < store.snapshot.size:
-            group.step(ChunkStored(group.now, store.sender, store.snapshot, held))
+            group.step(ChunkStored(group.now, store.sender, store.snapshot, held, expected))
             return
         self._receiver = self._receiving = None
         try:
@@ -346,7 +355,7 @@ class GroupSnapshots:
             await self._restore(meta)
         except SnapshotDamaged:
             await self._background.run(receiver.abort)
-            group.step(ChunkStored(group.now, store.sender, store.snapshot, 0))
+            group.step(ChunkStored(group.now, store.sender, store.snapshot, 0, expected))
             return
         group.step(SnapshotInstalled(group.now, store.sender, store.snapshot))
         group.announce()  # no entry may follow for a long time

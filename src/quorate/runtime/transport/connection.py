@@ -81,6 +81,11 @@ class FrameReader:
         self._needed = HEADER_SIZE
 
     @property
+    def has_begun(self) -> bool:
+        """Whether a frame has arrived in part."""
+        return bool(self._pieces)
+
+    @property
     def is_large(self) -> bool:
         """Whether a large frame has begun."""
         return bool(self._pieces) and self._needed >= LARGE_BYTES
@@ -261,6 +266,11 @@ class Connection(asyncio.Protocol):
         if transport is None or self._lost:
             return 0
         return self._gathered_bytes + transport.get_write_buffer_size()
+
+    @property
+    def is_within_frame(self) -> bool:
+        """Whether a frame for `on_frames` has arrived in part."""
+        return self._reader.has_begun
 
     @property
     def overflowing(self) -> bool:

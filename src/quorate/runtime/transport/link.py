@@ -1,4 +1,9 @@
-"""One outgoing connection to another member, which is opened again whenever it ends."""
+"""One outgoing connection to another member, which is opened again whenever it ends.
+
+A firewall that has forgotten a connection drops its packets, and TCP goes on trying for minutes. So
+a link that gets no receipts opens a second connection. If that one works while the first stays
+silent, it takes its place. A frozen node answers on neither, and keeps its connection.
+"""
 
 from __future__ import annotations
 
@@ -10,44 +15,50 @@ from dataclasses import dataclass
 
 import msgspec
 
-from quorate.errors import HandshakeRefused, TransportError, Unavailable
+from quorate.errors import ConnectionLost, HandshakeRefused, TransportError, Unavailable
 from quorate.runtime.concurrency.backoff import backoff
 from quorate.runtime.ports import Randomness
 from quorate.runtime.transport.connection import Connection, ignore_loss, logger
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import Hello, RefusalCode, Role, Welcome
+from quorate.runtime.transport.link_frames import ESCAPE, MARK, RECEIPT
+from quorate.runtime.transport.send_window import SendWindow
 
 FIRST_DELAY = 0.05
 LARGEST_DELAY = 2.0
 LASTING_FAILURES = 12
 """After this many attempts, in about ten seconds, a node that can't be reached is logged."""
 
-PEER_BOUND = 32 * 1024 * 1024
-"""The maximum queue of a Raft link in bytes. Above it, messages are dropped."""
-SMALL_BYTES = 256 * 1024
-"""Frames up to this size may exceed it by so much, so that large ones don't keep heartbeats out."""
-BULK_BOUND = 8 * 1024 * 1024
-"""The maximum queue of a bulk link in bytes: a few chunks, since old ones become useless."""
+TICK_SECONDS = 0.5
+SILENT_TICKS = 2
+"""After so many ticks without a receipt, and a round trip, the link tries a second connection."""
+IDLE_TICKS = 10
+"""An idle link sends a mark after so many ticks, so that firewalls remember it."""
+SLACK_SECONDS = 0.05
+MARK_BYTES = 32 * 1024
 
 
 @dataclass(frozen=True)
 class LinkEvents:
-    """Callbacks for opened and closed Raft links, and for unexpected errors."""
+    """Callbacks for opened and closed control links, and for unexpected errors."""
 
     on_up: Callable[[int, Welcome], None]
     on_down: Callable[[int], None]
     on_error: Callable[[str, BaseException], None]
     on_denied: Callable[[int], None] = lambda _: None
     """Called with a node that has refused this one, as no member of its cluster."""
+    has_receipts: Callable[[Welcome], bool] = lambda _: False
+    """Returns whether a node's release answers marks and joins fragments."""
 
 
 class Link:
-    """A link to a member. `bound` is the maximum size of its queue in bytes."""
+    """A link to a member."""
 
     role: Role
-    bound: int
+    _dialer: Dialer
+    _hello: Callable[[], Hello]
 
-    def __init__(self, node_id: int, address: str) -> None:
+    def __init__(self, node_id: int, address: str, events: LinkEvents) -> None:
         self.node_id = node_id
         self.address = address
         self.new_address = ""
@@ -58,7 +69,18 @@ class Link:
         self._logged: dict[str, str] = {}
         self.task: asyncio.Task[None] | None = None
         self.connection: Connection | None = None
+        self.features = 0
+        """For its hello."""
+        self.window = SendWindow()
+        self.has_receipts = False
+        self.has_said_more = False
+        """Whether the last mark has told the other node that frames are waiting."""
+        self.silent_ticks = self._idle_ticks = 0
+        self._events = events
+        self._loop = asyncio.get_running_loop()
         self._hurried: asyncio.Event | None = None
+        self._successor: tuple[Connection, Welcome] | None = None
+        self._is_testing = False
 
     @property
     def is_up(self) -> bool:
@@ -70,6 +92,75 @@ class Link:
     def queued_bytes(self) -> int:
         """How many sent bytes the operating system has not taken yet."""
         return 0 if self.connection is None else self.connection.queued
+
+    @property
+    def has_more(self) -> bool:
+        """Whether frames are waiting."""
+        return False
+
+    def send(self, frame: bytes) -> None:
+        """Send a frame at once. The link must be up. Raises LimitExceeded."""
+        assert self.connection is not None
+        self.connection.send_at_once(frame)
+        if self._count(len(frame)):
+            self.connection.flush()
+
+    def write(self, head: bytes, data: bytes | memoryview) -> None:
+        """Send a frame with the next `flush` of the connection. Raises LimitExceeded."""
+        assert self.connection is not None
+        self.connection.send(head, data)
+        self._count(len(head) + len(data))
+
+    def mark(self) -> None:
+        """Ask for a receipt of all that was sent."""
+        if self.has_receipts and self.connection is not None:
+            self._idle_ticks, self.has_said_more = 0, self.has_more
+            position = self.window.mark(MARK.size, self._loop.time())
+            self.connection.send(MARK.pack(ESCAPE, position, self.has_said_more))
+
+    def tick(self) -> bool:
+        """Call it every `TICK_SECONDS`. If it returns True, run `test`."""
+        window = self.window
+        if not self.has_receipts or not self.is_up:
+            return False
+        self.silent_ticks += window.awaits_receipt
+        self._idle_ticks += 1
+        is_active = window.sent != window.confirmed or self.has_more
+        if (is_active or self._idle_ticks >= IDLE_TICKS) and self._is_writable():
+            self.mark()
+        is_due = (
+            self.silent_ticks - SILENT_TICKS
+        ) * TICK_SECONDS >= window.round_trip - SLACK_SECONDS
+        is_due = is_due and not self._is_testing
+        self._is_testing |= is_due
+        return is_due
+
+    async def test(self) -> bool:
+        """Replace the connection if a new one works, and it does not. Return whether it did."""
+        silent, dialed = self.connection, None
+        try:
+            dialed = await self._dial()
+            await asyncio.sleep(self.window.usual_seconds)  # a paused node answers both now
+            if silent is None or silent is not self.connection or self.silent_ticks < SILENT_TICKS:
+                return False
+            logger.info(
+                "the connection to node %x was silent while a new one works: a firewall may have "
+                "forgotten it",
+                self.node_id,
+            )
+            self._successor, dialed = dialed, None
+            silent.abort(ConnectionLost("a new connection replaces it"))
+        except (TransportError, Unavailable):
+            await asyncio.sleep(TICK_SECONDS)
+            return False
+        finally:
+            self._is_testing = False
+            if dialed is not None:
+                await _close(dialed[0])
+        return True
+
+    def go_on(self) -> None:
+        """Called when a receipt has made room."""
 
     def stop(self) -> None:
         """Close the link for good."""
@@ -92,11 +183,34 @@ class Link:
 
     async def run(self, dialer: Dialer, hello: Callable[[], Hello], randomness: Randomness) -> None:
         """Keep the link open until the task is cancelled. `hello` is called for each attempt."""
+        self._dialer, self._hello = dialer, hello
+        try:
+            await self._keep_open(randomness)
+        finally:
+            if self._successor is not None:
+                await _close(self._successor[0])
+
+    def _count(self, size: int) -> bool:
+        """Count a frame that was sent. Return whether a mark has followed it."""
+        window = self.window
+        window.sent += size
+        if window.sent - window.marked < MARK_BYTES:
+            return False
+        self.mark()
+        return True
+
+    def _is_writable(self) -> bool:
+        return self.connection is not None and self.connection.writable
+
+    async def _keep_open(self, randomness: Randomness) -> None:
         failures = 0
         while True:
             self.dialed = self.address if failures % 2 else self.new_address or self.address
             try:
-                await self._session(dialer, msgspec.structs.replace(hello(), role=self.role))
+                await self._use(*await self._dial())
+                while (successor := self._successor) is not None:
+                    self._successor = None
+                    await self._use(*successor)
                 failures = 0
             except (TransportError, Unavailable) as error:
                 failures += 1
@@ -131,38 +245,50 @@ class Link:
             level = logging.WARNING if lasts else logging.DEBUG
             logger.log(level, "no link to node %x: %s", self.node_id, error)
 
-    async def _session(self, dialer: Dialer, hello: Hello) -> None:
-        connection, welcome = await dialer.dial(
-            self.dialed, hello, on_frames=_refuse_frames, on_lost=ignore_loss
+    async def _dial(self) -> tuple[Connection, Welcome]:
+        hello = self._hello()
+        hello = msgspec.structs.replace(
+            hello, role=self.role, features=hello.features | self.features
         )
+        connection, welcome = await self._dialer.dial(
+            self.dialed, hello, on_frames=self._on_receipts, on_lost=ignore_loss
+        )
+        if welcome.node_id != self.node_id:
+            await _close(connection)
+            raise HandshakeRefused(
+                f"{self.dialed} is node {welcome.node_id}, not node {self.node_id}: check "
+                "the addresses of the members"
+            )
+        return connection, welcome
+
+    async def _use(self, connection: Connection, welcome: Welcome) -> None:
         try:
-            if welcome.node_id != self.node_id:
-                raise HandshakeRefused(
-                    f"{self.dialed} is node {welcome.node_id}, not node {self.node_id}: check "
-                    "the addresses of the members"
-                )
             self.trouble = ""
             self._logged.clear()
-            self.connection = connection
+            self.connection, self.window = connection, SendWindow()
+            self.has_receipts = self._events.has_receipts(welcome)
+            self.silent_ticks = 0
+            self.mark()
             self.up(welcome)
             await connection.wait_lost()
         finally:
-            if self.connection is not None:
-                self.connection = None
-                self.down()
-            connection.close("the link is not needed any more")
-            await connection.wait_lost()
+            self.connection = None
+            self.down()
+            await _close(connection)
+
+    def _on_receipts(self, connection: Connection, frames: list[bytes]) -> None:
+        if connection is not self.connection or any(len(e) != RECEIPT.size for e in frames):
+            connection.close("frames arrived on a link that only sends")
+            return
+        self.silent_ticks = 0
+        self.window.confirm(RECEIPT.unpack(frames[-1])[0], self._loop.time())
+        self.go_on()
 
 
-class PeerLink(Link):
-    """The link for Raft messages. It reports when it opens and ends."""
+class ControlLink(Link):
+    """The link for heartbeats, votes and other small messages. It reports its opening and end."""
 
     role = Role.PEER
-    bound = PEER_BOUND
-
-    def __init__(self, node_id: int, address: str, events: LinkEvents) -> None:
-        super().__init__(node_id, address)
-        self._events = events
 
     def denied(self) -> None:
         """Tell the node."""
@@ -177,12 +303,6 @@ class PeerLink(Link):
         self._events.on_down(self.node_id)
 
 
-class BulkLink(Link):
-    """The link for snapshots and other large data, so that they never delay Raft messages."""
-
-    role = Role.BULK
-    bound = BULK_BOUND
-
-
-def _refuse_frames(connection: Connection, _: list[bytes]) -> None:
-    connection.close("frames arrived on a link that only sends")
+async def _close(connection: Connection) -> None:
+    connection.close("the link is not needed any more")
+    await connection.wait_lost()

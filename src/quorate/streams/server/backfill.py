@@ -10,12 +10,14 @@ anew.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
 from quorate.codecs.kafka.batches import split
 from quorate.errors import DiskFull, FileDamaged, SnapshotDamaged, Unavailable
+from quorate.hosting.host import Host
 from quorate.streams.server.machine import ShardMachine
 from quorate.streams.server.messages import AskRange, RangeSent
 from quorate.streams.server.partition_log import PartitionLog, window
@@ -26,7 +28,10 @@ from quorate.streams.topics import Partition
 RANGE_BYTES: Final = 2 * 1024 * 1024
 WRITE_BYTES: Final = 8 * 1024 * 1024
 """So much is collected for one sync."""
+PARTITIONS_AT_ONCE: Final = 8
+"""They share `WRITE_BYTES`. One after the other, each would cost a round trip."""
 ANSWER_SECONDS: Final = 2.0
+"""How long a member may send nothing."""
 RETRY_SECONDS: Final = 0.2
 
 
@@ -37,8 +42,8 @@ class Backfill:
         self,
         storage: ShardStorage,
         donors: Callable[[], Sequence[int]],
-        ask: Callable[[int, int, Partition, int, int], None],
-        first_number: int,
+        group: Callable[[], int],
+        host: Host,
     ) -> None:
         self.deleted: set[int] = set()
         """The ids of topics whose batches are gone here, although the machine still has them."""
@@ -50,9 +55,13 @@ class Backfill:
         self._storage = storage
         self._shard = storage.shard
         self._donors = donors
-        self._ask = ask
+        self._group = group
+        self._post, self._peers = host.post, host.peers
+        self._fetching = 0
+        """How many partitions are being caught up."""
         self._donor = 0
-        self._number = first_number
+        # Answers to an earlier process must not be taken for those to this one.
+        self._number = host.ports.randomness.bits(48)
         self._answers: dict[int, asyncio.Future[RangeSent]] = {}
         self.turn = asyncio.Lock()
         """Compaction takes it too, since it changes which tombstones are gone."""
@@ -66,8 +75,9 @@ class Backfill:
         limit = min(request.end, max(log.end, shard.state(partition).start))
         if request.offset >= limit:
             return RangeSent(request.group, request.number)
+        most = min(request.max_bytes, WRITE_BYTES) or RANGE_BYTES
         try:
-            data, reached = await shard.read(partition, request.offset, limit, RANGE_BYTES)
+            data, reached = await shard.read(partition, request.offset, limit, most)
         except RangeDamaged as error:
             until = min(error.end, request.end)
             return RangeSent(request.group, request.number, damaged_until=until)
@@ -90,7 +100,7 @@ class Backfill:
         try:
             return await self._shard.read(partition, offset, limit, max_bytes)
         except RangeDamaged as error:
-            sent = await self._fetch(partition, offset, limit)
+            sent = await self._fetch(partition, offset, limit, RANGE_BYTES)
             if sent.reached > offset:
                 data, reached = window(sent.batches, offset, limit, max_bytes)
                 return data, sent.reached if reached is None else reached
@@ -103,13 +113,27 @@ class Backfill:
         """Fetch all batches of a later state. After DiskFull or SnapshotDamaged, call it again."""
         async with self.turn:
             await self._storage.flush()
-            for partition, state in machine.partitions.items():
+            left = deque(machine.partitions)
+            fetchers = [self._catch_up(machine, left) for _ in range(PARTITIONS_AT_ONCE)]
+            for error in await asyncio.gather(*fetchers, return_exceptions=True):
+                if error is not None:
+                    raise error
+            await self._repair()
+
+    async def _catch_up(self, machine: ShardMachine, left: deque[Partition]) -> None:
+        self._fetching += 1
+        try:
+            while left:
+                partition = left.popleft()
+                state = machine.partitions[partition]
                 log = self._shard.logs.setdefault(partition, PartitionLog())
                 while (offset := max(log.end, state.start)) < state.end:
                     if self._shard.logs.get(partition) is not log:
                         break  # the topic was deleted
                     await self._extend(partition, log, offset, state.end)
-            await self._repair()
+        finally:
+            left.clear()  # after a failure, the others only finish their partitions
+            self._fetching -= 1
 
     async def _extend(self, partition: Partition, log: PartitionLog, offset: int, end: int) -> None:
         storage = self._storage
@@ -239,9 +263,9 @@ class Backfill:
     ) -> tuple[list[bytes], int, int]:
         """Return batches from `offset` on, how far they reach, and how far all are damaged then."""
         batches: list[bytes] = []
-        size = 0
-        while offset < end and size < WRITE_BYTES:
-            sent = await self._fetch(partition, offset, end)
+        size, most = 0, WRITE_BYTES // max(self._fetching, 1)
+        while offset < end and size < most // 2:
+            sent = await self._fetch(partition, offset, end, most - size)
             if sent.reached <= offset:
                 return batches, offset, sent.damaged_until
             if sent.purged != log.stored.purged:
@@ -253,22 +277,22 @@ class Backfill:
             offset, size = sent.reached, size + len(sent.batches) + 1
         return batches, offset, 0
 
-    async def _fetch(self, partition: Partition, offset: int, end: int) -> RangeSent:
+    async def _fetch(self, partition: Partition, offset: int, end: int, most: int) -> RangeSent:
         """Ask each member once, the last one that had something first."""
         damaged_until = []
         for node in sorted(self._donors(), key=lambda node: node != self._donor):
             self._number += 1
-            number, answered = self._number, asyncio.get_running_loop().create_future()
+            number = self._number
+            answered: asyncio.Future[RangeSent] = asyncio.get_running_loop().create_future()
             self._answers[number] = answered
-            self._ask(node, number, partition, offset, end)
+            self._post(node, AskRange(self._group(), number, partition, offset, end, most))
             try:
-                async with asyncio.timeout(ANSWER_SECONDS):
-                    sent: RangeSent = await answered
-            except TimeoutError:
-                damaged_until.append(0)
-                continue
+                sent = await self._peers.bulk_answer(node, answered, ANSWER_SECONDS)
             finally:
                 self._answers.pop(number, None)
+            if sent is None:
+                damaged_until.append(0)
+                continue
             if sent.reached > offset:
                 self._donor = node
                 return sent

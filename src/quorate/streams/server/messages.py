@@ -17,6 +17,8 @@ class AskRange(msgspec.Struct, array_like=True, frozen=True, tag=540):
     partition: Partition
     offset: int
     end: int
+    max_bytes: int = 0
+    """How much it wants in one answer; 0: the usual amount."""
 
 
 class RangeSent(msgspec.Struct, array_like=True, frozen=True, tag=541):

@@ -25,7 +25,6 @@ from quorate.streams.commands import (
 from quorate.streams.requests import SERVICE, UPGRADE_VERSION
 from quorate.streams.server.backfill import Backfill
 from quorate.streams.server.machine import ShardMachine
-from quorate.streams.server.messages import AskRange
 from quorate.streams.server.segments import Segment
 from quorate.streams.server.state_file import STATE
 from quorate.streams.server.storage import ShardStorage
@@ -130,9 +129,7 @@ class ShardReplica:
                 host.damage.found(SERVICE, self.name, STATE, str(error))
             raise
         self._applied = self.base.index
-        # Answers to an earlier process must not be taken for those to this one.
-        number = host.ports.randomness.bits(48)
-        self.backfill = Backfill(self.storage, self._donors, self._ask_range, number)
+        self.backfill = Backfill(self.storage, self._donors, lambda: self.log.group, host)
 
     def start(self, log: GroupLog, on_broken: Callable[[BaseException], None]) -> None:
         """Begin to serve."""
@@ -251,11 +248,6 @@ class ShardReplica:
         alive = filter(host.peers.is_alive, sorted({*others, self.log.leader} - {host.node_id, 0}))
         # The leader is asked last: it has the most to do.
         return sorted(alive, key=lambda node: node == self.log.leader)
-
-    def _ask_range(
-        self, node: int, number: int, partition: Partition, offset: int, end: int
-    ) -> None:
-        self._host.post(node, AskRange(self.log.group, number, partition, offset, end))
 
     def _failed(self, _: str, error: BaseException) -> None:
         if not self.is_closed:

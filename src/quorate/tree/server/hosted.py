@@ -87,6 +87,7 @@ class Znodes(GroupService[TreeReplica]):
     )
     waiting_reads = (RecoverTree,)
     messages = (Forward, Renew, Renewed, GiveUp)
+    ordered_messages = (Forward,)
 
     def __init__(self, host: Host, groups: Groups) -> None:
         super().__init__(host, groups)
