@@ -219,7 +219,7 @@ def test_a_late_request_for_a_copy_does_not_delete_a_chunk_that_is_needed() -> N
         (extent,) = (await files._file("a")).entry.extents
         await files.rename("a", "b")
         await kept(1)
-        copies = Copies(files._router._node.service, None, None)
+        copies = Copies(files._router._node.service, None, None, None)
         assert await copies.fetch((extent.id, 0), 2, Claim(0, version, key_of(ROOT, "a")))
         await kept(1)
         assert await files.read("b") == b"1"

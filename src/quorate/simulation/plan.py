@@ -60,6 +60,8 @@ class FaultKind(enum.StrEnum):
     LOST_DISK = "data directory deleted"
     FLIPPED_BIT = "flipped bit"
     LATE_BYTES = "late bytes of a client"
+    THIN_LINK = "thin link"
+    FORGOTTEN = "forgotten connections"
 
 
 LASTING: Final = frozenset(
@@ -82,12 +84,16 @@ LASTING: Final = frozenset(
         FaultKind.CLIENT_PAUSE,
         FaultKind.CLIENT_CUT,
         FaultKind.LATE_BYTES,
+        FaultKind.THIN_LINK,
     )
 )
 RARE: Final = frozenset(
     (FaultKind.POWER_ALL, FaultKind.BIT_ROT, FaultKind.MISDIRECTED, FaultKind.ROLLING)
 )
-LATER: Final = (FaultKind.LOST_DISK, FaultKind.FLIPPED_BIT, FaultKind.LATE_BYTES)
+LATER: Final = (
+    *(FaultKind.LOST_DISK, FaultKind.FLIPPED_BIT, FaultKind.LATE_BYTES),
+    *(FaultKind.THIN_LINK, FaultKind.FORGOTTEN),
+)
 """Kinds with a stream of their own, so that older seeds keep the rest of their plan."""
 LEADER: Final = 0
 """The target number of the machine that leads at that time."""
@@ -133,6 +139,13 @@ def draw_faults(rng: Random, kinds: Sequence[FaultKind], begin: int, end: int) -
     return tuple(sorted(faults, key=lambda fault: fault.at))
 
 
+class Link(msgspec.Struct, frozen=True):
+    """How a node is connected for a whole run."""
+
+    mbit: float
+    delay_ns: int
+
+
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Everything that defines one run. Times are in nanoseconds of virtual time."""
 
@@ -150,6 +163,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """After how many callbacks a process is interrupted, on average; 0 never interrupts."""
     copies: int = 0
     """The setting of the new cluster; 0: by its size."""
+    links: tuple[Link, ...] = ()
+    """Those of the first nodes. Others have endless bandwidth, unless a fault takes it."""
     operations_max: int = 1 << 30
     """Clients stop after this number of operations; `shrink` lowers it."""
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final, cast
 
+from tests.dht.server.linked import linked
 from tests.simulation.workloads.maps import MapCall, MergeCall, MergeKind, check_maps, check_merging
 
 from quorate.dht.functions import Functions
@@ -150,7 +151,7 @@ class Node:
             storage,
             process.ports,
             post=lambda node, message: schedule.post(self.number, node, message),
-            is_up=lambda node: schedule.reaches(self.number, node),
+            peers=linked(lambda node: schedule.reaches(self.number, node)),
             is_member=lambda _: True,
             on_ready=lambda epoch: schedule.ready(self.number, epoch),
             on_fatal=_raise,

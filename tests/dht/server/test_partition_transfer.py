@@ -6,6 +6,7 @@ import asyncio
 
 import msgspec
 import pytest
+from tests.dht.server.linked import linked
 
 from quorate.dht.keys import PLAIN
 from quorate.dht.memory import MemoryStorage
@@ -79,7 +80,7 @@ class Move:
             if self._learns:
                 self._late.discard(node)
 
-        operations = PeerRequests(NEW, replicas[NEW], ports.clock, post, lambda _: True)
+        operations = PeerRequests(NEW, replicas[NEW], ports.clock, post, linked())
         storage = self.storages[NEW]
         transfer = PartitionTransfer(
             storage, replicas[NEW], operations, self.ready.append, lambda _: True
@@ -156,7 +157,7 @@ def test_partitions_that_were_given_away_are_deleted_in_turns(
 
     async def main() -> None:
         replica = Replica(storage, HybridClock(1, storage, ports), lambda: 3)
-        operations = PeerRequests(1, replica, ports.clock, lambda *_: None, lambda _: True)
+        operations = PeerRequests(1, replica, ports.clock, lambda *_: None, linked())
         transfer = PartitionTransfer(storage, replica, operations, print, lambda _: True)
         moved = View(3, VIEW.target, None)
         transfer.prepare(moved)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import cast
 
+from tests.dht.server.linked import linked
+
 from quorate.dht.messages import Message
 from quorate.dht.server.peer_requests import SILENCE_NS, PeerRequests
 from quorate.dht.server.replica import Replica
@@ -36,7 +38,7 @@ async def operations(clock: StandingClock) -> PeerRequests:
         """Lose it."""
 
     replica = cast("Replica", NoReplica())
-    return PeerRequests(ME, replica, cast("Clock", clock), post, is_up=lambda _: True)
+    return PeerRequests(ME, replica, cast("Clock", clock), post, linked())
 
 
 def test_a_node_asks_itself_first_then_the_next_ones() -> None:

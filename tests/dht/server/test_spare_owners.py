@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 
+from tests.dht.server.linked import linked
+
 from quorate.dht.server.peer_requests import EAGER_NS, QUICK_NS, PeerRequests
 
 OWNERS = ((1, 2, 3),)
@@ -20,7 +22,7 @@ class Node:
             SimpleNamespace(go_on=None),
             SimpleNamespace(monotonic=lambda: self.now),
             lambda node, request: self.posted.put_nowait((node, request)),
-            lambda node: node not in self.down,
+            linked(lambda node: node not in self.down),
         )
 
     def spare(self, owners: tuple[tuple[int, ...], ...] = OWNERS) -> list[int]:

@@ -122,8 +122,42 @@ def test_a_repeated_answer_sends_no_second_chunk() -> None:
     raft.step(Receive(now, 3, AppendRejected(2, 3, 0, 0, 0)))
     assert raft.step(Receive(now, 3, SnapshotReply(2, 4, 0))).loads
     assert not raft.step(Receive(now, 3, SnapshotReply(2, 4, 0))).loads
+    assert raft.step(ChunkLoaded(now, 3, snapshot(4, 2), 0, b"123456")).send
     assert raft.step(Receive(now, 3, SnapshotReply(2, 4, 6))).loads
     assert not raft.step(Receive(now, 3, SnapshotReply(2, 4, 0))).loads
+
+
+def leader_that_sends_chunks(reply: SnapshotReply) -> tuple[Raft, list[int]]:
+    """Return a leader whose offer was answered, and the offsets that it sends without waiting."""
+    raft, offsets = leader_with_a_compacted_log(), []
+    raft.step(Receive(raft.core.now, 3, AppendRejected(2, 3, 0, 0, 0)))
+    loads = raft.step(Receive(raft.core.now, 3, reply)).loads
+    while loads:
+        offsets.append(loads[0].offset)
+        loads = raft.step(ChunkLoaded(raft.core.now, 3, snapshot(4, 2), offsets[-1], b"123")).loads
+    return raft, offsets
+
+
+def test_chunks_follow_each_other_unless_the_follower_is_of_an_older_release() -> None:
+    assert leader_that_sends_chunks(SnapshotReply(2, 4, 0, expected=0))[1] == [0, 3, 6]
+    assert leader_that_sends_chunks(SnapshotReply(2, 4, 0))[1] == [0]
+
+
+def test_chunks_that_are_slow_are_not_sent_again() -> None:
+    raft, _ = leader_that_sends_chunks(SnapshotReply(2, 4, 0, expected=0))
+    later = raft.core.now + CONFIG.election_ns
+    output = raft.step(Receive(later, 3, HeartbeatReply(2, 0)))
+    assert (output.send, output.loads) == ([(3, SnapshotChunk(2, snapshot(4, 2), 9, b""))], [])
+
+
+def test_after_a_lost_chunk_the_rest_is_sent_again_once() -> None:
+    raft, _ = leader_that_sends_chunks(SnapshotReply(2, 4, 0, expected=0))
+    now = raft.core.now
+    offer = raft.step(Receive(now, 3, SnapshotReply(2, 4, 0, expected=6))).send
+    assert offer == [(3, SnapshotChunk(2, snapshot(4, 2), 0, b""))]
+    late = raft.step(Receive(now, 3, SnapshotReply(2, 4, 0, expected=9)))
+    assert not late.send + late.loads
+    assert raft.step(Receive(now, 3, SnapshotReply(2, 4, 0, expected=0))).loads[0].offset == 0
 
 
 def test_a_chunk_for_a_follower_that_no_longer_waits_is_not_sent() -> None:
@@ -146,6 +180,7 @@ def test_when_a_snapshot_file_is_gone_the_leader_probes_again() -> None:
     raft = leader_with_a_compacted_log()
     now = raft.core.now
     raft.step(Receive(now, 3, AppendRejected(2, 3, 0, 0, 0)))
+    raft.step(Receive(now, 3, SnapshotReply(2, 4, 0)))
     assert not raft.step(ChunkLoaded(now, 3, snapshot(4, 2), 0, b"")).send
     assert raft.core.progress[3].state is ProgressState.PROBE
 

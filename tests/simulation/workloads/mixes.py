@@ -84,7 +84,7 @@ from quorate.simulation.checkers.locks import check_holders
 from quorate.simulation.history import RunHistory
 from quorate.simulation.plan import DRIFT_MAX
 from quorate.simulation.workloads import Mix, register, watcher
-from quorate.simulation.workloads.mixes import DATABASES, FILES, STREAMS, ZNODES
+from quorate.simulation.workloads.mixes import BULK, DATABASES, FILES, STREAMS, ZNODES
 from quorate.store.credentials import Credentials
 
 
@@ -245,5 +245,6 @@ MIXES: Final = {
     "transactions": TRANSACTIONS,
     "streams": STREAMS,
     "znodes": ZNODES,
+    "bulk": BULK,
 }
 """The mixes that `seeds.txt` names."""

@@ -46,8 +46,6 @@ LEADERLESS_ELECTIONS: Final = 10
 """After so many election timeouts without a leader, a copy is reported as unusable."""
 BEHIND_MAX: Final = 16
 """A node that lacks more entries is not given the lead, since writes wait until it has all."""
-WINDOW_BYTES: Final = 2 * 1024 * 1024
-"""Groups that write much send no more ahead, since the store's messages wait behind theirs."""
 
 ReplicaT = TypeVar("ReplicaT", bound=Replica)
 
@@ -131,13 +129,9 @@ class HostedGroup(Generic[ReplicaT]):
         self._scope = TaskScope(lambda _, error: None if self._closed else host.fail(error))
         """The tasks of this copy. They must end before its files are deleted."""
         raft: RaftConfig = host.settings.raft
-        window = min(
-            raft.window_bytes, WINDOW_BYTES if events.kind.has_own_log else raft.window_bytes
-        )
         self._config = msgspec.structs.replace(
             raft,
             quiesce_ns=QUIESCE_ELECTIONS * raft.election_ns,
-            window_bytes=window,
             commit_delay_ns=0 if events.kind.is_everywhere else raft.commit_delay_ns,
         )
         self._leaderless_since = host.ports.clock.monotonic()

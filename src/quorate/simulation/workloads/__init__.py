@@ -26,6 +26,7 @@ from quorate.simulation.history import (
     SeenEvent,
     WatchLog,
 )
+from quorate.simulation.plan import Plan
 from quorate.simulation.process import Process
 from quorate.simulation.scheduler import SECOND, Scheduler
 from quorate.store.compare import mod_revision
@@ -76,6 +77,8 @@ class WorkloadContext:
         """Returns whether all members of the cluster serve clients."""
         self.hosts: Callable[[], list[str]] = list
         """Returns the hosts of today's members."""
+        self.nodes: Callable[[], list[Node]] = list
+        """Returns those of them that serve clients."""
         self._left = operations_max
         self._values = 0
 
@@ -315,6 +318,8 @@ class Mix:
     root: Credentials | None = None
     """The login for the final checks, if the workloads enable accounts."""
     gateway: Gateway | None = None
+    adapt: Callable[[Plan], Plan] = lambda plan: plan
+    """Changes the plan of a seed into one that suits the workloads."""
 
 
 STORE: Final = Mix(

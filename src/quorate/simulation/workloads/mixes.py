@@ -4,7 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.simulation.workloads import STORE, Mix, databases, files, register, streams, znodes
+from quorate.simulation.workloads import (
+    STORE,
+    Mix,
+    bulk,
+    databases,
+    files,
+    register,
+    streams,
+    znodes,
+)
 
 DATABASES: Final = Mix(
     (*[databases.banker] * 4, databases.auditor, register, *[databases.gambler] * 2),
@@ -27,10 +36,15 @@ ZNODES: Final = Mix(
     gateway=znodes.serve,
 )
 """Sessions of ZooKeeper's clients."""
+BULK: Final = Mix(
+    (bulk.table_filler, bulk.producer, bulk.putter, bulk.bystander), adapt=bulk.with_thin_links
+)
+"""Large writes over thin links."""
 OFFERED: Final = {
     "store": STORE,
     "databases": DATABASES,
     "files": FILES,
     "streams": STREAMS,
     "znodes": ZNODES,
+    "bulk": BULK,
 }
