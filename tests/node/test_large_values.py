@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable
 from pathlib import Path
 
-import msgspec
 import pytest
 import uvloop
 from tests.node.procedures import Cluster, until
@@ -17,8 +16,8 @@ from quorate import MapConsistency, MapWrites
 from quorate.node.members.peer_outbox import PeerOutbox
 from quorate.node.wire import decode_messages
 from quorate.protocol.leaderless import Fetched
+from quorate.protocol.raft.messages import AppendRequest, Entry, EntryKind, Heartbeat
 from quorate.runtime.transport.connection import Connection
-from quorate.runtime.transport.link import SMALL_BYTES
 
 pytestmark = pytest.mark.slow
 
@@ -64,35 +63,32 @@ def test_more_than_a_frame_of_values_is_read_and_caught_up_with_in_small_frames(
     assert max(sizes) < 18 * MIB
 
 
-def test_a_burst_arrives_in_small_frames_and_leaves_the_link_of_raft_free() -> None:
+def test_a_burst_for_an_older_node_arrives_whole_and_leaves_the_control_link_free() -> None:
     async def test() -> None:
         desk, us, outbox = Desk(node_id=1), Links(), PeerOutbox()
         async with listening(desk) as listener:
             us.links.update({1: f"127.0.0.1:{listener.port}"})
-            await until(lambda: us.links.is_up(1) and us.links._bulks[1].is_up)
+            await until(lambda: us.links.is_up(1) and us.links._links[1].data.is_up)
             outbox.connect(us.links)
             outbox.post(1, 0, Fetched(99, (bytes(20 * MIB),)))  # no frame has room for it
             for number in range(40):
                 outbox.post(1, 0, Fetched(number, (bytes(MIB),)))
             outbox.post(1, 0, Fetched(40, ()))
-            numbers = []
+            for index in range(20):
+                entry = Entry(1, index + 1, EntryKind.NORMAL, bytes(MIB))
+                outbox.post(1, 7, AppendRequest(1, index, 1, 0, 0, (entry,)))
+            outbox.post(1, 7, Heartbeat(1, 0, 0))
+            arrived = []
             async with asyncio.timeout(60):
-                while len(numbers) < 40:
+                while len(arrived) < 61:
                     for frame in (await desk.bulk.get())[1]:
-                        numbers += [each.operation for _, each in decode_messages(frame)]
-                assert len((await desk.peer.get())[1][0]) < SMALL_BYTES
-                assert numbers == list(range(40))
-                assert desk.peer.empty()
-
-                for number in range(20):
-                    outbox.post(
-                        1, number, bytes(MIB)
-                    )  # like all but those of maps, they keep their order
-                groups = []
-                while len(groups) < 20:
-                    for frame in (await desk.peer.get())[1]:
-                        groups += [group for group, _ in msgspec.msgpack.decode(frame)]
-            assert groups == list(range(20))
+                        arrived += [each for _, each in decode_messages(frame)]
+                assert decode_messages((await desk.peer.get())[1][0]) == [(7, Heartbeat(1, 0, 0))]
+            assert desk.peer.empty()
+            numbers = [each.operation for each in arrived if isinstance(each, Fetched)]
+            assert numbers == [0, 40, *range(1, 40)]
+            indexes = [each.previous_index for each in arrived if isinstance(each, AppendRequest)]
+            assert indexes == list(range(20))
             assert outbox.failures == {1: 1}
             assert us.down.empty()
             await us.close()

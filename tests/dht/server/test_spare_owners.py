@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from tests.dht.server.linked import linked
 
 from quorate.dht.server.peer_requests import EAGER_NS, QUICK_NS, PeerRequests
+from quorate.protocol.leaderless import Store
 
 OWNERS = ((1, 2, 3),)
 
@@ -59,12 +60,13 @@ def test_after_a_slow_write_all_owners_are_asked_at_once_for_a_while() -> None:
 def test_held_writes_leave_together_and_also_when_the_node_stops() -> None:
     async def test() -> None:
         node = Node()
-        for write in "ab":
+        a, b, c = (Store(number, 1, ()) for number in range(3))
+        for write in (a, b):
             node.requests.hold(3, write)
         assert node.posted.empty()
-        assert [await node.posted.get(), node.posted.get_nowait()] == [(3, "a"), (3, "b")]
-        node.requests.hold(3, "c")
+        assert [await node.posted.get(), node.posted.get_nowait()] == [(3, a), (3, b)]
+        node.requests.hold(3, c)
         node.requests.close()
-        assert node.posted.get_nowait() == (3, "c")
+        assert node.posted.get_nowait() == (3, c)
 
     asyncio.run(test())

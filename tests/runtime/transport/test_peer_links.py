@@ -11,8 +11,8 @@ from quorate.errors import ConfigurationError
 from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import Role
-from quorate.runtime.transport.link import LARGEST_DELAY, PEER_BOUND, LinkEvents
-from quorate.runtime.transport.peer_links import PeerLinks
+from quorate.runtime.transport.link import LARGEST_DELAY, LinkEvents
+from quorate.runtime.transport.peer_links import CONTROL_BYTES_MAX, PeerLinks
 
 from .places import LOOPS, Desk, hello, listening, run
 
@@ -47,6 +47,7 @@ class Links:
                 self.down.put_nowait,
                 lambda _, error: self.errors.append(error),
             ),
+            recovery_bytes_per_second=1e9,
         )
 
     async def close(self) -> None:
@@ -65,11 +66,9 @@ def test_links_deliver_messages_and_reconnect(loop: str) -> None:
             assert us.links.is_up(1)
             assert us.links.send(1, b"vote")
             assert await desk.peer.get() == (2, [b"vote"])
-            # Both roles are there once two connections are.
-            roles = {(await desk.opened.get())[1].role for _ in range(2)}
-            assert roles == {Role.PEER, Role.BULK}
-            while not us.links.send_bulk(1, b"chunk"):  # noqa: ASYNC110 - bulk links are silent
-                await asyncio.sleep(0)
+            roles = [(await desk.opened.get())[1].role for _ in range(3)]
+            assert sorted(roles) == [Role.PEER, Role.BULK, Role.BULK]
+            assert us.links.queue(1, [(0, b"chunk")], for_recovery=True) == 0
             assert await desk.bulk.get() == (2, [b"chunk"])
             assert not us.links.send(2, b"to ourselves")
             assert not us.links.send(3, b"to a stranger")
@@ -113,7 +112,7 @@ def test_a_wrong_node_is_refused_and_retries_slow_down(loop: str) -> None:
         desk, us = Desk(node_id=3), Links()
         async with listening(desk) as listener:
             us.links.update({1: f"127.0.0.1:{listener.port}"})
-            for _ in range(6):
+            for _ in range(9):
                 await desk.opened.get()
             assert "is node 3, not node 1" in us.links.trouble(1)
             assert us.up.empty()
@@ -132,14 +131,14 @@ def test_a_full_link_drops_messages_and_stays_open(loop: str) -> None:
             await us.up.get()
             accepted = {
                 said.role: connection
-                for connection, said in [await desk.opened.get(), await desk.opened.get()]
+                for connection, said in [await desk.opened.get() for _ in range(3)]
             }
             accepted[Role.PEER].pause_reading()
             sent = 0
             while us.links.send(1, bytes(1_000_000)):
                 sent += 1
             # What the two sockets themselves hold comes on top of the bound.
-            assert PEER_BOUND // 1_000_004 <= sent < 2 * PEER_BOUND // 1_000_004
+            assert CONTROL_BYTES_MAX // 1_000_004 <= sent < 8 * CONTROL_BYTES_MAX // 1_000_004
             assert us.links.is_up(1)
             accepted[Role.PEER].resume_reading()
             received = 0

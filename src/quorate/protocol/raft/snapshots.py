@@ -177,3 +177,6 @@ def leave_snapshot(core: Core, node: int, progress: Progress) -> None:
     if progress.match >= core.log.base_index:
         progress.become_replicate()
         send_append(core, node)
+    elif progress.snapshot is not None and progress.match >= progress.snapshot.index:
+        progress.become_probe()  # the log has moved on meanwhile, so it needs a newer snapshot
+        send_append(core, node)

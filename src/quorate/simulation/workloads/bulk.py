@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from quorate.client.async_client import AsyncClient
 from quorate.errors import QuorateError
+from quorate.node import Node
 from quorate.node.config import Tuning
 from quorate.simulation.plan import SETTLE_NS, Fault, FaultKind, Link, Plan
 from quorate.simulation.scheduler import MILLISECOND, SECOND, Scheduler
@@ -113,7 +114,7 @@ async def putter(context: WorkloadContext, client: AsyncClient, _: str, rng: Ran
 
 async def bystander(context: WorkloadContext, client: AsyncClient, name: str, _: Random) -> None:
     """Hold a lock while the others write, count the elections, and wait for all copies."""
-    context.pending[name] = lambda: _behind(context)
+    context.pending[name] = lambda: copies_behind(context.nodes())
     await asyncio.sleep((CALM_NS - context.scheduler.now) / SECOND)
     terms = _terms(context)
     try:
@@ -128,10 +129,10 @@ async def bystander(context: WorkloadContext, client: AsyncClient, name: str, _:
             context.history.violation(CHECKER, text)
 
 
-def _copies(context: WorkloadContext) -> list[tuple[str, str, int, int]]:
+def _copies(nodes: list[Node]) -> list[tuple[str, str, int, int]]:
     """Return the group, node, term and applied index of each copy that is open."""
     copies = []
-    for node in context.nodes():
+    for node in nodes:
         copies.append(("the store", node.config.name, node.status(0).term, node.applied_index))
         for groups in (node.service(Databases).all, node.service(Streams).all):
             copies += [
@@ -148,11 +149,14 @@ def _copies(context: WorkloadContext) -> list[tuple[str, str, int, int]]:
 
 
 def _terms(context: WorkloadContext) -> dict[str, int]:
-    return {group: term for group, _, term, _ in sorted(_copies(context), key=lambda e: e[2])}
+    return {
+        group: term for group, _, term, _ in sorted(_copies(context.nodes()), key=lambda e: e[2])
+    }
 
 
-def _behind(context: WorkloadContext) -> str:
-    copies = _copies(context)
+def copies_behind(nodes: list[Node]) -> str:
+    """Return a copy of the store, a database or a shard that lacks entries, as text; or ""."""
+    copies = _copies(nodes)
     newest = {group: index for group, _, _, index in sorted(copies, key=lambda each: each[3])}
     lacking = (
         f"waits for {node}, which lacks {newest[group] - index} entries of {group}"
