@@ -33,6 +33,7 @@ from quorate.node.node import Node
 from quorate.node.start_errors import address_error
 from quorate.platforms import loops, processes
 from quorate.runtime.interpreter.collector import Collector
+from quorate.runtime.interpreter.free_memory import start_returning_memory
 from quorate.runtime.monitoring.audit_file import write_audit_log_to
 from quorate.runtime.real.network import open_listener
 from quorate.runtime.transport.address import split_address
@@ -256,6 +257,7 @@ async def _serve(config: NodeConfig, dev: str, systemd: Notifier) -> int:
     # glibc keeps twice as much free memory as the largest block that was freed. Else it would
     # return each piece of a file to the kernel, and new pages cost more than copying the piece.
     bytes(LARGEST_BLOCK_BYTES)
+    start_returning_memory()
     node.watchdog.start()
     stop = asyncio.Event()
     for number in STOPS:

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import TypeAlias
+
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.protocol.raft.step import RejectReason
 from quorate.runtime.host import ProposalFailed
+
+Proposals: TypeAlias = Sequence[tuple[int, bytes]]
+"""Entries that replicas have proposed, each after its index."""
 
 
 def refusal_for(failure: ProposalFailed) -> Refusal:

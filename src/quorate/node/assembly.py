@@ -113,6 +113,7 @@ class Assembly:
         scope.spawn(self._reserve.run(), "reserve")
         scope.spawn(self._newer_accounts.run(), "accounts")
         scope.spawn(self._clocks.run(), "clocks")
+        scope.spawn(self.groups.bound_memory(), "log-memory")
         self._care.start(self._log_damage)
         scope.spawn(stop_if_disk_hangs(self.host, self.health.survey), "disk-watch")
         for service in self.services:

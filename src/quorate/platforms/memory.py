@@ -60,6 +60,14 @@ def peak_bytes() -> int:
         return resident_bytes()
 
 
+def return_free_memory() -> None:
+    """Let the system take back what this process has freed. Only glibc needs to be told."""
+    import ctypes
+
+    if sys.platform == "linux" and (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)):
+        trim(0)
+
+
 def new_buffer(size: int) -> mmap.mmap:
     """Return zeroed memory that takes no room before it is used. Raises OSError."""
     buffer = mmap.mmap(-1, size, access=mmap.ACCESS_COPY)

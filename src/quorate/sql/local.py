@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
 from functools import partial
@@ -21,6 +21,7 @@ from quorate.engines.cluster.pool import OnDoubt, Retry
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, Unavailable
 from quorate.hosting.groups.catalogue import GENERATION
 from quorate.hosting.groups.staging import ANY_GROUP, GIVEN_UP, OVERTAKEN
+from quorate.hosting.proposals import Proposals
 from quorate.kv.commands import Refusal
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import Failed
@@ -105,12 +106,10 @@ class LocalLog:
     def hand_over(self) -> None:
         """Do nothing: there is no other node."""
 
-    def entries(self, start: int, end: int) -> Sequence[tuple[int, bytes]] | None:
-        """Return the entries from `start` to `end`, or None if the first one is gone."""
+    def load(self, start: int, end: int, done: Callable[[Proposals | None], None]) -> None:
+        """Pass the entries from `start` to `end` to `done`, or None if the first one is gone."""
         first = self._recent[0][0] if self._recent else self._index + 1
-        if start < first:
-            return None
-        return [each for each in self._recent if start <= each[0] <= end]
+        done(None if start < first else [each for each in self._recent if start <= each[0] <= end])
 
     def _commit(self, entry: bytes, answer: Callable[[Refusal | None], None]) -> None:
         self._index += 1

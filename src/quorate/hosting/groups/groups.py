@@ -10,6 +10,7 @@ from typing import Any
 
 from quorate.hosting.groups.group_set import GroupSet
 from quorate.hosting.groups.hosted_group import HostedGroup, ReplicaT
+from quorate.hosting.groups.log_memory import bound_log_memory
 from quorate.hosting.groups.messages import CreateGroup, Dismissed, GroupMessage
 from quorate.hosting.groups.replica import GroupKind
 from quorate.hosting.host import Host, NodeParts
@@ -73,6 +74,10 @@ class Groups:
         """Check the places again, because a node has come or gone."""
         for each in self._sets.values():
             each.planner.plan_soon()
+
+    async def bound_memory(self) -> None:
+        """Keep the logs of all groups within their memory, until it is cancelled."""
+        await bound_log_memory(self._copies)
 
     def on_disk_full(self) -> None:
         """Let other nodes lead, because this one's disk is full."""

@@ -313,6 +313,10 @@ class HostedGroup(Generic[ReplicaT]):
         """Cancel the snapshots that are being made. Call it after `close`."""
         await self._scope.close()
 
+    def evict_log(self) -> None:
+        """Free the memory of the log's applied entries, now or after a checkpoint."""
+        self._snapshots.evict()
+
     def last_entry(self) -> tuple[int, int] | None:
         """Return index and term of the last entry in the node's log, or None if there is none."""
         if self._recovered is not None:  # it was never opened

@@ -8,9 +8,9 @@ from typing import Final, Protocol, TypeVar
 import msgspec
 
 from quorate.hosting.host import Host
-from quorate.hosting.proposals import refusal_for
+from quorate.hosting.proposals import Proposals, refusal_for
 from quorate.kv.commands import Refusal, RefusalCode
-from quorate.protocol.raft import EntryKind, Role
+from quorate.protocol.raft import Entry, EntryKind, Role
 from quorate.protocol.raft.step import TimerFired
 from quorate.runtime.host import Journal, RaftGroup
 
@@ -42,6 +42,10 @@ class Base(msgspec.Struct, array_like=True, frozen=True):
     configuration: bytes = b""
     reached: int = 0
     """The last entry that the files had by their own account. With less, they have lost data."""
+
+
+def _proposals(entries: Sequence[Entry]) -> Proposals:
+    return [(each.index, each.data) for each in entries if each.kind is EntryKind.NORMAL]
 
 
 class GroupLog:
@@ -88,7 +92,7 @@ class GroupLog:
     def last_proposal(self) -> bytes:
         """Return the last entry that a replica has proposed, or b"" if the log has none."""
         log = self._group.raft.core.log
-        found = self.entries(max(log.first_index, log.last_index - NEW_ENTRIES), log.last_index)
+        found = self.entries_after(log.last_index - NEW_ENTRIES - 1)
         return found[-1][1] if found else b""
 
     def wake(self) -> None:
@@ -107,18 +111,26 @@ class GroupLog:
         for node in sorted(filter(is_alive, others), key=lambda node: (node < own, node))[:1]:
             self._group.transfer(node)
 
-    def entries(self, start: int, end: int) -> Sequence[tuple[int, bytes]] | None:
-        """Return the entries from `start` to `end`, or None if the first one is gone."""
+    def load(self, start: int, end: int, done: Callable[[Proposals | None], None]) -> None:
+        """Pass the entries from `start` to `end` to `done`, or None if the first one is gone."""
         log = self._group.raft.core.log
         if start < log.first_index:
-            return None
-        found = log.between(start, end)
-        return [(each.index, each.data) for each in found if each.kind is EntryKind.NORMAL]
+            done(None)
+        elif start > log.evicted_index:
+            done(_proposals(log.between(start, end)))
+        else:
+            rest = log.between(log.evicted_index + 1, max(end, log.evicted_index))
+            self._journal.read(
+                self._group.log_number,
+                start,
+                min(end, log.evicted_index),
+                lambda found: done(_proposals(found + rest) if found or start > end else None),
+            )
 
-    def entries_after(self, index: int) -> Sequence[tuple[int, bytes]]:
+    def entries_after(self, index: int) -> Proposals:
         """Return the rest of the log after an entry that the replica has reached."""
         log = self._group.raft.core.log
-        return self.entries(max(index + 1, log.first_index), log.last_index) or ()
+        return _proposals(log.between(max(index, log.evicted_index) + 1, log.last_index))
 
     def older_member(self, service: str, version: int) -> str:
         """Return the address of a member that lacks a version of a service, or ""."""
@@ -142,7 +154,7 @@ class GroupLog:
 
     def _is_new(self) -> bool:
         log = self._group.raft.core.log
-        return log.last_index < NEW_ENTRIES and self.entries(1, log.last_index) == []
+        return log.last_index < NEW_ENTRIES and not log.evicted_index and not self.entries_after(0)
 
     @property
     def leads(self) -> bool:

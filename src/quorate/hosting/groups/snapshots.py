@@ -15,15 +15,22 @@ import msgspec
 
 from quorate.errors import DiskFull, SnapshotDamaged
 from quorate.hosting.groups.replica import Base, Replica
-from quorate.protocol.raft import SnapshotIdentity
+from quorate.protocol.raft import Entry, SnapshotIdentity
 from quorate.protocol.raft.snapshots import sends_snapshot
 from quorate.protocol.raft.step import ChunkLoaded, LoadChunk, SnapshotTaken
 from quorate.runtime.disk.snapshots import SnapshotMeta, SnapshotStore
 from quorate.runtime.host import RaftGroup
-from quorate.runtime.host.snapshots import DISK_FULL_RETRY_SECONDS, GroupSnapshots, identity_of
+from quorate.runtime.host.snapshots import (
+    CATCH_UP_BYTES,
+    DISK_FULL_RETRY_SECONDS,
+    GroupSnapshots,
+    identity_of,
+)
 
 NOT_MADE: Final = 0
 """The checksum of a snapshot that is a promise."""
+CHECKPOINT_BYTES_MIN: Final = 256 * 1024
+"""Less of the log is not worth a checkpoint that only frees memory."""
 
 
 def promise_of(base: Base, size: int) -> SnapshotIdentity:
@@ -41,6 +48,45 @@ class ReplicaSnapshots(GroupSnapshots):
         super().__init__(group, store, **options)
         self._replica = replica
         self._exports = False
+        self._evicts = False
+
+    def evict(self) -> None:
+        """Evict the entries that the files have, and begin a checkpoint for the others."""
+        core = self._group.raft.core
+        self._evict_covered()
+        is_due = self._grown_bytes >= CHECKPOINT_BYTES_MIN and not sends_snapshot(core)
+        if is_due and not self._taking and not self._busy:
+            self._evicts = True
+            self._begin_snapshot()
+
+    def _evict_covered(self) -> None:
+        core = self._group.raft.core
+        core.log.evict(min(self._replica.base.index, core.delivered, core.durable), 0)
+
+    def _first_kept(self) -> int:
+        """Return 0: the tail stays, also where it is evicted, since watches read it."""
+        return 0
+
+    def _free_segments(self) -> None:
+        log = self._group.raft.core.log
+        is_tail = self._journal.keeps_tail and self._grown_bytes <= CATCH_UP_BYTES
+        if self._taking or not is_tail or log.evicted_index == log.base_index:
+            super()._free_segments()
+            return
+        first, last = log.first_index, log.evicted_index
+
+        def append_again(evicted: list[Entry]) -> None:
+            is_same = log is self._group.raft.core.log and not self._scope.is_closed
+            if not is_same or (log.first_index, log.evicted_index) != (first, last):
+                return  # the journal asks again
+            if evicted:
+                rest = log.between(last + 1, log.last_index)
+                self._journal.append_again(self._group.log_number, evicted + rest)
+            elif not self._taking:
+                self._keeps_tail = False
+                self._begin_snapshot()
+
+        self._journal.read(self._group.log_number, first, last, append_again)
 
     async def take(self) -> SnapshotMeta:
         """Make the files durable up to the last entry, as a snapshot that is a promise."""
@@ -49,6 +95,9 @@ class ReplicaSnapshots(GroupSnapshots):
         size = await self._replica.checkpoint(_base_of(meta))
         promise = msgspec.structs.replace(meta, size=size, checksum=NOT_MADE)
         await self._compact(promise)
+        if self._evicts:
+            self._evicts = False
+            self._evict_covered()
         core = self._group.raft.core
         # An export may have overtaken this one. Without its file, no member could ever join.
         is_promise = core.snapshot is None or core.snapshot.checksum == NOT_MADE

@@ -36,6 +36,11 @@ class TaskScope:
     def __len__(self) -> int:
         return len(self._tasks)
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether it takes no more tasks."""
+        return self._closed
+
     def spawn(self, coroutine: Coroutine[Any, Any, Result], name: str) -> asyncio.Task[Result]:
         """Start a task. Raises an error after `close`, and RuntimeError if no event loop runs."""
         if self._closed:

@@ -269,7 +269,7 @@ class GroupSnapshots:
         """Remove the log's entries that a snapshot replaces, but some for slow followers."""
         group, log = self._group, self._group.raft.core.log
         tail = log.tail_of(taken.index, CATCH_UP_BYTES)
-        keep_from = max(taken.index + 1 - self._catch_up, tail, log.evicted_index + 1)
+        keep_from = max(taken.index + 1 - self._catch_up, tail, self._first_kept())
         if not self._keeps_start:
             keep_from = max(keep_from, 2)
         if not (self._journal.keeps_tail and self._keeps_tail):
@@ -279,6 +279,10 @@ class GroupSnapshots:
         group.step(SnapshotTaken(group.now, identity_of(taken), keep_from, is_readable))
         await self._journal.mark(group.log_number, taken.index, taken.term)
         await self._journal.release(group.log_number, group.raft.core.log.first_index)
+
+    def _first_kept(self) -> int:
+        """Return the first entry that may stay: one that can be appended again from memory."""
+        return self._group.raft.core.log.evicted_index + 1
 
     async def _take(self) -> bool:
         try:

@@ -9,14 +9,15 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
 from quorate.errors import Compacted
 from quorate.hosting.groups.catalogue import GENERATION
+from quorate.hosting.proposals import Proposals
 from quorate.kv.requests import Failed
 from quorate.runtime.ports import Background
 from quorate.sql.names import folded
@@ -25,6 +26,7 @@ from quorate.sql.server.applying.replica import index_of
 from quorate.sql.server.reading.row_changes import changed_rows
 from quorate.sql.server.statements.connection import UserConnection
 from quorate.sql.server.statements.errors import refusal_of_sql
+from quorate.sql.server.writing.log import Log
 
 PART_MAX: Final = 5_000
 """How many changes are told at once. The rest follows with the next request."""
@@ -33,13 +35,6 @@ PART_BYTES_MAX: Final = 30 * 1024 * 1024
 BACKLOG_SECONDS: Final = 120.0
 """How long a backlog waits for its next request."""
 _decode_changes: Final = msgspec.msgpack.Decoder(list[ChangedRow]).decode
-
-
-class PastEntries(Protocol):
-    """The entries that the log still has."""
-
-    def entries(self, start: int, end: int) -> Sequence[tuple[int, bytes]] | None:
-        """Return the entries from `start` to `end`, or None if the first one is gone."""
 
 
 class _LongPoll(msgspec.Struct, eq=False):
@@ -94,7 +89,7 @@ class ChangeFeed:
         self,
         path: str,
         new_thread: Callable[[], Background],
-        log: PastEntries,
+        log: Log,
         reached: Callable[[], int],
         group: int,
     ) -> None:
@@ -189,10 +184,13 @@ class ChangeFeed:
         if index is None or self._closed:
             self._end(error)
             return
+        first = self._queue[0].request.after + 1
+        self._log.load(first + _is_seed(first), index, partial(self._loaded, index))
+
+    def _loaded(self, index: int, entries: Proposals | None) -> None:
+        if self._closed:
+            return
         asked = self._queue.pop(0)
-        first = asked.request.after + 1
-        first += _is_seed(first)
-        entries = self._log.entries(first, index)
         assert self._thread is not None
         self._thread.start(partial(self._found, asked), self._read, entries, asked.request, index)
 
@@ -216,9 +214,7 @@ class ChangeFeed:
         if (backlog := self._backlogs.pop(table, None)) and backlog.timer is not None:
             backlog.timer.cancel()
 
-    def _read(
-        self, entries: Sequence[tuple[int, bytes]] | None, request: AskChangedRows, index: int
-    ) -> _Found:
+    def _read(self, entries: Proposals | None, request: AskChangedRows, index: int) -> _Found:
         assert self._connection is not None
         try:
             if entries is None:

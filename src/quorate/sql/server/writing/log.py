@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Protocol
 
+from quorate.hosting.proposals import Proposals
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.runtime.host import ReadAnswer
@@ -57,8 +58,8 @@ class Log(Protocol):
     def read(self, answer: Callable[[ReadAnswer], None]) -> None:
         """Call `answer` when everything is applied that is committed now, or if this is unknown."""
 
-    def entries(self, start: int, end: int) -> Sequence[tuple[int, bytes]] | None:
-        """Return the entries from `start` to `end`, or None if the first one is gone."""
+    def load(self, start: int, end: int, done: Callable[[Proposals | None], None]) -> None:
+        """Pass the entries from `start` to `end` to `done`, or None if the first one is gone."""
 
 
 class ConfirmedAnswer:
