@@ -1,131 +1,89 @@
-"""Log and history take little memory, however much is written."""
+"""The logs of groups leave the memory, and still serve watches and followers."""
 
 from __future__ import annotations
 
 import asyncio
-import gc
-import tracemalloc
-from pathlib import Path
 
 import pytest
+from tests.conformance.cluster import Cluster, until
 
-from quorate import AsyncClient
-from quorate.dht.server.service import MapTuning
-from quorate.node.config import Tuning
-from quorate.runtime.wal import RecoveredGroup
-
-from .conversation import MEBIBYTE, serving
+from quorate.hosting.groups import log_memory
+from quorate.simulation.workloads.bulk import FILL, MIB, copies_behind
 
 pytestmark = pytest.mark.slow
 
-
-def test_a_small_store_keeps_little_of_its_log(tmp_path: Path) -> None:
-    async def body() -> None:
-        async with (
-            serving(tmp_path) as node,
-            AsyncClient(f"quorate://{node.config.address}") as client,
-        ):
-            snapshots = tmp_path / "snapshots" / "1"
-            written = 0
-            while not list(snapshots.glob("snap-*")):
-                await client.kv.put("one", bytes(MEBIBYTE // 4))
-                written += MEBIBYTE // 4
-            assert written < 32 * MEBIBYTE
-
-    asyncio.run(body())
+TABLE = "CREATE TABLE t (id INTEGER PRIMARY KEY, b)"
 
 
-def test_a_snapshot_waits_until_it_is_more_than_a_copy_of_the_log(tmp_path: Path) -> None:
-    async def body() -> None:
-        async with (
-            serving(tmp_path) as node,
-            AsyncClient(f"quorate://{node.config.address}") as client,
-        ):
-            for _ in range(50):
-                await asyncio.gather(*(client.kv.put("one", bytes(4000)) for _ in range(100)))
-            await client.kv.compact(node.machine.revision)
-            async with asyncio.timeout(60):
-                while not (taken := list((tmp_path / "snapshots" / "1").glob("snap-*.snap"))):  # noqa: ASYNC110  a snapshot tells no event
-                    await asyncio.sleep(0)
-            assert all(each.stat().st_size < MEBIBYTE for each in taken)
-
-    asyncio.run(body())
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_memory, "IDLE_BYTES", MIB // 2)
+    monkeypatch.setattr(log_memory, "BUDGET_BYTES", 4 * MIB)
 
 
-@pytest.mark.slow
-def test_old_versions_are_readable_without_taking_memory(tmp_path: Path) -> None:
-    async def body(writes: range) -> None:
-        async with (
-            serving(tmp_path) as node,
-            AsyncClient(f"quorate://{node.config.address}") as client,
-        ):
-            for number in writes:
-                await client.kv.put("one", bytes([number]) * MEBIBYTE)
-            for number in range(0, 120, 17):
-                found = await client.kv.get("one", revision=number + 2)
-                assert found is not None
-                assert found.value == bytes([number]) * MEBIBYTE
-            assert tracemalloc.get_traced_memory()[0] < 48 * MEBIBYTE
-
-    for writes in (range(120), range(0)):  # the second time after a restart
-        tracemalloc.start()
-        try:
-            asyncio.run(body(writes))
-        finally:
-            tracemalloc.stop()
+def log_bytes(cluster: Cluster) -> int:
+    """Return the most that the logs of one node's groups take."""
+    return max(
+        sum(each.group.raft.core.log.memory_bytes for each in node.node._parts.groups._copies())
+        for node in cluster.nodes
+        if node.serving
+    )
 
 
-def test_evicted_entries_of_an_idle_store_do_not_keep_the_log_of_maps(tmp_path: Path) -> None:
-    maps = MapTuning(partitions=4, recent_bytes=1000)
-    tuning = Tuning(segment_bytes=4096, log_bytes=500, maps=maps)
+def test_an_idle_database_frees_its_log_and_a_watch_reads_it_from_disk() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database, other = client.database("d"), client.database("other")
+            await database.execute(TABLE)
+            position = await database.position()
+            await database.execute(FILL, (200, b""))
+            assert log_bytes(cluster) > MIB // 2
+            await asyncio.sleep(3 * log_memory.SWEEP_SECONDS)
+            assert log_bytes(cluster) < MIB // 8
+            # Others write so much that the segments with those entries are deleted.
+            await other.execute(TABLE)
+            for number in range(12):
+                await other.execute(FILL, (400, b"%d" % number))
+            await database.execute("INSERT INTO t VALUES (0, 'last')")
+            changes = [each async for each in database.watch("t", since=position, timeout=1)]
+            assert len(changes) == 201
+            assert changes[-1].after == {"id": 0, "b": "last"}
 
-    async def body() -> None:
-        async with (
-            serving(tmp_path, tuning=tuning) as node,
-            AsyncClient(f"quorate://{node.config.address}") as client,
-        ):
-            for number in range(10):
-                await client.kv.put(f"{number}", "kept")
-            oldest = min((tmp_path / "wal").glob("wal-0*"))
-            async with asyncio.timeout(60):
-                while oldest.exists():
-                    await client.map("busy").put("one", bytes(3000))
-        async with (
-            serving(tmp_path, tuning=tuning) as node,
-            AsyncClient(f"quorate://{node.config.address}") as client,
-        ):
-            assert all([await client.kv.get(f"{number}") for number in range(10)])
-
-    asyncio.run(body())
+    Cluster(small=True).run(test)
 
 
-def test_compacted_history_leaves_the_memory_while_nobody_writes(tmp_path: Path) -> None:
-    async def body() -> None:
-        async with (
-            serving(tmp_path) as node,
-            AsyncClient(f"quorate://{node.config.address}") as client,
-        ):
-            await asyncio.gather(*(client.kv.put("one", "") for _ in range(5000)))
-            await client.kv.compact(node.machine.revision)
-            async with asyncio.timeout(60):
-                while node.machine.history.log_length():  # noqa: ASYNC110  freeing tells no event
-                    await asyncio.sleep(0)
+def test_a_follower_catches_up_from_evicted_entries() -> None:
+    async def test(cluster: Cluster) -> None:
+        async def have_all() -> bool:
+            serving = [each.node for each in cluster.nodes if each.serving]
+            return len(serving) == 3 and not copies_behind(serving)
 
-    asyncio.run(body())
+        async with cluster.client() as client:
+            await client.database("d").execute(TABLE)
+            await cluster.replicated(client)
+            leader = await cluster.leader_of("databases")
+            away = next(each for each in cluster.nodes if each is not leader)
+            away.kill()
+            await client.database("d").execute(FILL, (200, b""))
+            await asyncio.sleep(3 * log_memory.SWEEP_SECONDS)
+            assert log_bytes(cluster) < MIB // 8
+            away.start()
+            await cluster.replicated(client)
+            await until(have_all)
+
+    Cluster().run(test)
 
 
-def test_a_started_node_lets_go_of_the_log_that_it_has_read(tmp_path: Path) -> None:
-    def held() -> dict[int, RecoveredGroup]:
-        return {id(each): each for each in gc.get_objects() if isinstance(each, RecoveredGroup)}
+def test_many_busy_databases_share_one_budget() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            databases = [client.database(f"d{number}") for number in range(8)]
+            for database in databases:
+                await database.execute(TABLE)
+            for number in range(15):
+                for database in databases:
+                    await database.execute(FILL, (25, b"%d" % number))
+                await asyncio.sleep(1)
+                assert log_bytes(cluster) < 8 * MIB
 
-    async def body() -> None:
-        async with (
-            serving(tmp_path) as node,
-            AsyncClient(f"quorate://{node.config.address}") as client,
-        ):
-            await client.kv.put("one", "")
-        before = held()  # other tests of this process may have left some
-        async with serving(tmp_path):
-            assert not any(group.entries for key, group in held().items() if key not in before)
-
-    asyncio.run(body())
+    Cluster().run(test)

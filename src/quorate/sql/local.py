@@ -341,6 +341,11 @@ class LocalRouter(SqlRouter):
         assert isinstance(answer, StatementsRan)
         return answer
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether all requests fail, for good."""
+        return self._closed
+
     async def ask_changes(self, database: str, make: Make) -> RowsChanged:
         """Return the changes that the database tells."""
         del database  # the request names it

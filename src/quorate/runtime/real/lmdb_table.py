@@ -45,6 +45,9 @@ MAP_BYTES: Final = 1 << 30
 """How much address space a table takes at first; it doubles when the table needs more.
 
 This is no memory, but some processes have little: 39 bits on a Raspberry Pi, or a `ulimit -v`."""
+REMAP_BYTES: Final = 32 * 1024 * 1024
+"""After so many written or verified bytes the file is mapped anew. Its pages stay in the system's
+cache, but no longer count as memory of the process."""
 READERS: Final = 16
 NEARLY_FULL_BYTES: Final = 128 * 1024 * 1024
 """A disk with less room may have been full a moment ago: the node frees its reserve then."""
@@ -105,6 +108,7 @@ class LmdbTable(Table):
         self._map_bytes = map_bytes
         # LMDB may not move its map while anybody reads there.
         self._map_in_use = Lock()
+        self._mapped_bytes = 0
         self._opened: Any = None
         self._large: set[tuple[int, bytes]] = set()
         """The large neighbours that were intact, each with the version of the table."""
@@ -257,6 +261,15 @@ class LmdbTable(Table):
                 break
         self._state = state
         self._count_run(state.writes, self._crashes)
+        self._note_mapped(sum(len(key) + len(value or b"") for key, value in changes))
+
+    def _note_mapped(self, size: int) -> None:
+        """Count bytes that were written or verified. Only the thread that writes may call it."""
+        self._mapped_bytes += size
+        if self._mapped_bytes >= REMAP_BYTES:
+            self._mapped_bytes = 0
+            with self._map_in_use:
+                self._environment.set_mapsize(self._map_bytes)
 
     @staticmethod
     def _write(
@@ -313,6 +326,7 @@ class LmdbTable(Table):
             self._crashes = 1
             self._count_run(self._state.writes, self._crashes)
             return None
+        self._note_mapped(sum(len(key) + len(value) for key, _, value in entries))
         old = [(key, value) for key, stored, value in entries if stored != _sum_of(key, value)]
         if old and (self._state.covers_keys or self.may_upgrade()):
             with suppress(DiskFull):  # the next scrub does it

@@ -423,6 +423,8 @@ class Database:
             try:
                 changes, since = await self._poll(table, since, adopts_group=True)
             except (Unavailable, OutcomeUnknown):
+                if self._router.is_closed:
+                    raise
                 continue  # there will be another leader
             if changes:
                 yield changes

@@ -87,6 +87,10 @@ class SqlRouter(Protocol):
         `on_doubt` is called after each attempt that has failed, but may still take effect.
         """
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether all requests fail, for good."""
+
     async def ask_changes(self, database: str, make: Make) -> RowsChanged:
         """Return the changes that a node tells. Raises the errors of `ask`."""
 
@@ -184,6 +188,11 @@ class ClusterRouter(SqlRouter):
             raise
         assert isinstance(answer, StatementsRan)
         return answer
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether all requests fail, for good."""
+        return self._pool.is_closed
 
     async def ask_changes(self, database: str, make: Make) -> RowsChanged:
         """Return the changes that a node tells."""
