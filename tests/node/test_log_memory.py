@@ -42,8 +42,8 @@ def test_an_idle_database_frees_its_log_and_a_watch_reads_it_from_disk() -> None
             assert log_bytes(cluster) < MIB // 8
             # Others write so much that the segments with those entries are deleted.
             await other.execute(TABLE)
-            for number in range(12):
-                await other.execute(FILL, (400, b"%d" % number))
+            for number in range(50):
+                await other.execute(FILL, (100, b"%d" % number))
             await database.execute("INSERT INTO t VALUES (0, 'last')")
             changes = [each async for each in database.watch("t", since=position, timeout=1)]
             assert len(changes) == 201

@@ -175,7 +175,12 @@ class World:
         held = node.disk.store(chunk)
         self.trace.append(f"{node.number} stored {held} of {snapshot.size} bytes")
         if held < snapshot.size:
-            self.step(node, ChunkStored(node.clock, chunk.sender, snapshot, held))
+            self.step(
+                node,
+                ChunkStored(
+                    node.clock, chunk.sender, snapshot, held, chunk.offset + len(chunk.data)
+                ),
+            )
             return
         node.disk.complete()
         if not node.applied or snapshot.index > node.applied[-1].index:

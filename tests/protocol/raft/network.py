@@ -233,7 +233,11 @@ class Network:
             node.received += len(store.data)
         snapshot = store.snapshot
         if node.received < snapshot.size:
-            node.step(ChunkStored(self.now, store.sender, snapshot, node.received))
+            node.step(
+                ChunkStored(
+                    self.now, store.sender, snapshot, node.received, store.offset + len(store.data)
+                )
+            )
             return
         node.received = 0
         source = self.nodes[store.sender]

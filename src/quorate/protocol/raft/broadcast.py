@@ -23,7 +23,7 @@ from quorate.protocol.raft.step import SendEvicted
 
 ENTRY_OVERHEAD_BYTES: Final = 16
 """What an entry takes in a message in addition to its data."""
-PROBE_BYTES_MAX: Final = 16 * 1024
+PROBE_BYTES_MAX: Final = 4 * 1024
 """A probe has no entries if they are larger, since the follower may refuse them."""
 ANSWER_DIVISOR: Final = 4
 """The preferred followers must answer within the commit delay divided by this number."""

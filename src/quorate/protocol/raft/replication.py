@@ -242,11 +242,11 @@ def _resume(core: Core, sender: int, progress: Progress) -> None:
         retry_stalled(core, sender, progress)
         return
     progress.retried_at = core.now
+    progress.paused = False
+    send_append(core, sender)
     # Heartbeats overtake entries, which may only be slow. An empty message follows them on their
     # way, so its answer tells if they were lost, and nothing is sent twice without need.
-    send_append(core, sender)
-    is_waiting = progress.state is PROBE or progress.is_overdue(core.now - core.config.heartbeat_ns)
-    if is_waiting and progress.snapshot is None:
+    if progress.state is REPLICATE and progress.is_overdue(core.now - core.config.heartbeat_ns):
         send_empty_append(core, sender)
 
 

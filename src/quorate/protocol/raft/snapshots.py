@@ -109,7 +109,7 @@ def handle_snapshot_reply(core: Core, sender: int, message: SnapshotReply) -> No
         if message.expected > 0:
             return  # it answers a chunk from before the offer
     elif message.offset < message.expected:
-        offer_snapshot(core, sender)
+        _offer_newest(core, sender, progress)
         return
     elif message.offset <= progress.offset:
         # A repeated answer. Another chunk for each would be answered as well, and so on for ever.
@@ -143,7 +143,11 @@ def retry_stalled(core: Core, node: int, progress: Progress) -> None:
         # The chunks may only be slow. This follows them, and its answer tells.
         progress.retried_at = core.now
         core.send(node, SnapshotChunk(core.term, progress.snapshot, _sent_offset(progress), b""))
-        return
+    else:
+        _offer_newest(core, node, progress)
+
+
+def _offer_newest(core: Core, node: int, progress: Progress) -> None:
     if core.snapshot is not None and progress.snapshot != core.snapshot:
         progress.become_snapshot(core.snapshot, core.now)
     offer_snapshot(core, node)

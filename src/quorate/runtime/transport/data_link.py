@@ -85,11 +85,11 @@ class DataLink(Link):
             return
         now = self._loop.time()
         if self.has_receipts and now - window.measured_at > MEASURE_SECONDS:
-            if window.sent != window.marked:
+            is_empty = window.is_empty
+            if is_empty or window.sent != window.marked:
                 self.mark()
-            if window.awaits_receipt:
+            if not is_empty:
                 return
-            self.mark()
             window.measured_at = now
         most = window.size // 4 if limit is None else min(window.size // 4, limit.burst_bytes)
         most = max(most, FRAGMENT_BYTES_MIN) if self.has_receipts else queue.size

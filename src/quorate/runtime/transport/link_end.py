@@ -57,6 +57,9 @@ class LinkEnd:
             elif len(frame) == MARK.size:
                 _, marked, self._has_more = MARK.unpack(frame)
                 self._position = max(marked, self._position)
+                if not self._has_more:  # so what is incomplete now stays so
+                    self._partial.clear()
+                    self._partial_bytes = 0
             elif len(frame) <= FRAGMENT.size or self._partial_bytes > PARTIAL_BYTES_MAX:
                 connection.abort(FrameInvalid("a node has sent fragments that make no frame"))
                 return

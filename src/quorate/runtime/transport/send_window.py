@@ -13,6 +13,8 @@ from typing import Final, NamedTuple
 WINDOW_BYTES_MIN: Final = 64 * 1024
 WINDOW_BYTES_FIRST: Final = 256 * 1024
 WINDOW_BYTES_MAX: Final = 16 * 1024 * 1024
+EMPTY_BYTES: Final = 16 * 1024
+"""With less on its way, a link counts as empty."""
 QUEUE_SECONDS: Final = 0.1
 """A frame may wait so long, and half a round trip, behind those before it."""
 SHORTEST_SECONDS: Final = 0.0001
@@ -24,7 +26,6 @@ class _Mark(NamedTuple):
     at: float
     confirmed: int
     """What had arrived when it was sent."""
-    is_alone: bool
 
 
 class SendWindow:
@@ -45,6 +46,11 @@ class SendWindow:
         return bool(self._marks)
 
     @property
+    def is_empty(self) -> bool:
+        """Whether a mark would wait behind next to nothing, and so show the round trip."""
+        return self.sent - self.confirmed < EMPTY_BYTES // 2
+
+    @property
     def usual_seconds(self) -> float:
         """How long a receipt takes at most, if the window fits the link."""
         return 1.5 * self.round_trip + QUEUE_SECONDS
@@ -57,7 +63,7 @@ class SendWindow:
         """Note a mark of `size` bytes, and return its position."""
         self.sent += size
         self.marked = self.sent
-        self._marks.append(_Mark(self.sent, now, self.confirmed, is_alone=not self._marks))
+        self._marks.append(_Mark(self.sent, now, self.confirmed))
         return self.sent
 
     def confirm(self, position: int, now: float) -> None:
@@ -69,7 +75,7 @@ class SendWindow:
             return
         self.confirmed = mark.position
         took, arrived = max(now - mark.at, SHORTEST_SECONDS), mark.position - mark.confirmed
-        if mark.is_alone and arrived < WINDOW_BYTES_MIN // 2:
+        if arrived < EMPTY_BYTES:
             self.round_trip, self.measured_at = took, now
         elif took < self.round_trip:
             self.round_trip = took
