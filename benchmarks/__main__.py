@@ -41,6 +41,7 @@ BENCHMARKS: Final = {
     "console": ("--seconds", "2"),
     "startup": (),
     "restart": (),
+    "distance": (),
     "simulation": ("--rounds", "3"),
     "crdt": (),
     "gossip": (),

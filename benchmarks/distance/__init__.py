@@ -1,0 +1,1 @@
+"""Calls and bulk data over links with a long round trip."""
