@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.transactions.databases.servers import Server
+from tests.waiting import until
 
 BUCKET: Final = "files"
 KEY, SECRET = "tester", "secret-of-the-tests"
@@ -70,6 +71,13 @@ class Hdfs(Server):
     @property
     def address(self) -> str:
         return f"127.0.0.1:{self.port}"
+
+    def order(self, words: str) -> None:
+        """Do something as the administrator: see `MiniHdfs.java`."""
+        order = self.directory / "order"
+        order.with_name("next").write_text(words)
+        order.with_name("next").rename(order)
+        until(lambda: not order.exists())
 
     def _install(self) -> None:
         shutil.copy(Path(__file__).with_name("MiniHdfs.java"), self.directory)

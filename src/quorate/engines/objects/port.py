@@ -11,8 +11,8 @@ class ObjectStore(Protocol):
     """Objects with names such as `a/b/c`. A name is only ever written with the same bytes.
 
     Every call raises Unavailable if the place does not answer in time, Unauthenticated or
-    PermissionDenied if it refuses the client, and ConfigurationError if it does not exist. No
-    message has a secret.
+    PermissionDenied if it refuses the client or is read-only, and ConfigurationError if it does
+    not exist. No message has a secret.
     """
 
     @property
@@ -20,7 +20,7 @@ class ObjectStore(Protocol):
         """Where the objects are, without options. It is the same for all clients."""
 
     async def put(self, name: str, data: bytes) -> None:
-        """Write an object, and return when it is durable. Raises DiskFull."""
+        """Write an object, and return when it is durable. Raises DiskFull and QuotaExceeded."""
 
     async def get(self, name: str, start: int, end: int) -> bytes | None:
         """Return the bytes from `start` to `end`, or fewer at its end. None: it does not exist."""

@@ -6,12 +6,10 @@ with a runtime of their own, such as obstore, hang in the fork of a process that
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import hashlib
 import io
 import os
-import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -28,19 +26,26 @@ from quorate.errors import (
     DiskFull,
     PermissionDenied,
     QuorateError,
+    QuotaExceeded,
+    Refused,
     Unauthenticated,
     Unavailable,
 )
-from quorate.runtime.concurrency.backoff import backoffs
 
 DELETED_AT_ONCE: Final = 1_000
 ATTEMPTS: Final = 3
-FIRST_PAUSE_SECONDS: Final = 0.1
-LAST_PAUSE_SECONDS: Final = 2.0
 PIECE_BYTES: Final = 128 * 1024
 STUCK_SECONDS: Final = 60.0
 """How long one request may be silent while others move, which botocore allows by default."""
 BAD_LOGIN: Final = ("InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken")
+OVER_QUOTA: Final = ("QuotaExceeded", "XMinioAdminBucketQuotaExceeded")
+"""AWS has no quotas. These are the codes of Ceph and MinIO."""
+PASSING_STATUS: Final = (408, 409, 429, 499)
+PASSING: Final = (
+    *("400", "BadDigest", "IncompleteBody", "RequestTimeout", "XAmzContentSHA256Mismatch"),
+    *("SlowDown", "RequestLimitExceeded"),
+)
+"""Another try may help, though the status blames the client. The answer to HEAD has no code."""
 NO_LOGIN: Final = (exceptions.NoCredentialsError, exceptions.PartialCredentialsError)
 BAD_SETTINGS: Final = (
     exceptions.ProfileNotFound,
@@ -93,12 +98,14 @@ class S3Objects(ObjectStore):
                 body = _Upload(data, self._threads.moved)
                 answer = self._s3().put_object(**named, **self._encryption, Body=body)
             except exceptions.ClientError as error:
-                # A bucket that locks new objects demands a checksum. The next try has one.
-                self._needs_md5 |= _code(error) == "InvalidRequest"
-                raise
+                if _code(error) != "InvalidRequest" or "ContentMD5" in named:
+                    raise
+                self._needs_md5 = True  # a bucket that locks new objects demands a checksum
+                return write()
             self._threads.moved()
             if self._encryption and not answer.get("ServerSideEncryption"):
                 raise ConfigurationError(f"{self.url} ignores the option sse, and encrypts nothing")
+            return None
 
         await self._patiently(lambda: self._threads.transfer(write, len(data)))
 
@@ -136,11 +143,24 @@ class S3Objects(ObjectStore):
                     raise
                 return None
 
-        return await self._patiently(lambda: self._threads.run(look))
+        return await self._patiently(lambda: self._threads.transfer(look))
 
-    def names(self, directory: str) -> AsyncIterator[list[str]]:
+    async def names(self, directory: str) -> AsyncIterator[list[str]]:
         """Iterate over the names of all objects below a directory."""
-        return self._threads.pages(self._walk(directory))
+
+        def read_page(position: dict[str, str]) -> Any:
+            prefix = f"{self._prefix}{directory}/"
+            return self._s3().list_objects_v2(Bucket=self._bucket, Prefix=prefix, **position)
+
+        position: dict[str, str] = {}
+        while True:
+            read = partial(read_page, position)
+            page = await self._patiently(partial(self._threads.transfer, read))
+            if found := page.get("Contents"):
+                yield [each["Key"].removeprefix(self._prefix) for each in found]
+            if not page.get("IsTruncated"):
+                return
+            position = {"ContinuationToken": page["NextContinuationToken"]}
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete objects. In a bucket with versions, their bytes stay as old versions."""
@@ -166,19 +186,12 @@ class S3Objects(ObjectStore):
             self._client.close()
 
     async def _patiently(self, request: Callable[[], Awaitable[Result]]) -> Result:
-        """Repeat a request for as long as the timeout, while the server is away or throttles."""
-        now = asyncio.get_running_loop().time
-        until, pauses = now() + self._timeout, backoffs(FIRST_PAUSE_SECONDS, LAST_PAUSE_SECONDS)
-        while True:
-            pause = next(pauses)
-            try:
-                return await request()
-            except Unavailable:
-                if now() + pause >= until or self._threads.is_closed:
-                    if self._client is not None:
-                        self._client.close()  # a NAT may have forgotten its idle connections, too
-                    raise
-            await asyncio.sleep(random.uniform(pause / 2, pause))  # noqa: S311  no secret
+        try:
+            return await self._threads.patiently(request)
+        except Unavailable:
+            if self._client is not None:
+                self._client.close()  # a NAT may have forgotten its idle connections, too
+            raise
 
     def _received(self, body: Any) -> Iterator[bytes]:
         for piece in body.iter_chunks(PIECE_BYTES):
@@ -187,11 +200,6 @@ class S3Objects(ObjectStore):
 
     def _at(self, name: str) -> dict[str, str]:
         return {"Bucket": self._bucket, "Key": self._prefix + name}
-
-    def _walk(self, directory: str) -> Iterator[str]:
-        pages = self._s3().get_paginator("list_objects_v2")
-        for page in pages.paginate(Bucket=self._bucket, Prefix=f"{self._prefix}{directory}/"):
-            yield from (each["Key"].removeprefix(self._prefix) for each in page.get("Contents", ()))
 
     def _s3(self) -> Any:
         """Return the library's client. Making it reads files, and may ask for credentials."""
@@ -245,12 +253,16 @@ class S3Objects(ObjectStore):
         if code in BAD_LOGIN:
             self._is_stale = True
             return Unauthenticated(f"{self.url} rejected the access key or its secret ({code})")
+        if code in OVER_QUOTA:
+            return QuotaExceeded(f"{self.url} is over its quota ({code}): remove files or raise it")
         if code == "AccessDenied" or status == 403:
             return PermissionDenied(f"{self.url} does not allow {operation} ({code})")
         is_about_key = code.lower().startswith("kms") and status < 500 and "Throttl" not in code
         if self._encryption and (is_about_key or code in ("NotImplemented", "InvalidArgument")):
             return ConfigurationError(f"{self.url} can't encrypt as the option sse asks ({code})")
-        kind = DiskFull if status == 507 else Unavailable
+        may_pass = status in PASSING_STATUS or code in PASSING or "Throttl" in code
+        is_final = 300 <= status < 500 and not may_pass
+        kind = DiskFull if status == 507 else Refused if is_final else Unavailable
         return kind(f"{self.url} answered {operation} with {code}")
 
 

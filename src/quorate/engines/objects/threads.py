@@ -6,9 +6,10 @@ They are not those of `concurrent.futures`: a call that hangs there keeps the pr
 from __future__ import annotations
 
 import asyncio
+import random
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -16,7 +17,7 @@ from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
 from quorate.errors import CLIENT_CLOSED, QuorateError, Unavailable
-from quorate.runtime.concurrency.tasks import shielded
+from quorate.runtime.concurrency.backoff import backoffs
 
 THREADS: Final = 32
 """How many requests a client has on their way to its object store."""
@@ -24,6 +25,10 @@ SLOW_BYTES_PER_SECOND: Final = 500_000
 BUFFERED_SECONDS_MAX: Final = 50.0
 PAGE: Final = 1_000
 CLOSE_SECONDS: Final = 2.0
+FIRST_PAUSE_SECONDS: Final = 0.1
+LAST_PAUSE_SECONDS: Final = 2.0
+TRIES_AT_ONCE: Final = 3
+"""So many copies of a call may hang before its timeout ends."""
 
 Result = TypeVar("Result")
 
@@ -46,6 +51,7 @@ class Threads:
         self._free = asyncio.Semaphore(THREADS)
         self._answered_at = 0.0
         self._moved_at = 0.0
+        self._own = threading.local()
         self.is_closed = False
         self.setup = threading.Lock()
         """Held by the thread that connects for all."""
@@ -62,29 +68,64 @@ class Threads:
     async def transfer(self, call: Callable[[], Result], sent: int = 0) -> Result:
         """Like `run`, but the timeout only counts while no call has `moved` any bytes.
 
-        Calls share a link, which may be slow. Each has to end by itself if only it is stuck.
-        Buffers on the way hide the progress of the bytes that are `sent`, so these add some time.
+        Calls share a link, which may be slow. Buffers on the way hide the progress of the bytes
+        that are `sent`, so these add some time. A call that stalls is started again. Its first try
+        goes on, since the place may only be slow, and each has to end by itself if it is stuck.
         """
-        with suppress(TimeoutError):
+        try:
             await self._turn()
-            answer = self._start(call)
-            self._sent += sent
-            try:
-                left = self._timeout
-                while left > 0:
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(left):
-                            return await shielded(answer)
-                    buffered = min(self._sent / SLOW_BYTES_PER_SECOND, BUFFERED_SECONDS_MAX)
-                    left = self._moved_at + self._timeout + buffered - time.monotonic()
-            finally:
-                self._sent -= sent
-                answer.cancel()
-        raise self._silence()
+        except TimeoutError:
+            raise self._silence() from None
+        begun = active_at = time.monotonic()
+
+        def note_activity() -> None:
+            nonlocal active_at
+            active_at = time.monotonic()
+
+        def tracked() -> Result:
+            self._own.note_activity = note_activity
+            return call()
+
+        tries, patience = [self._start(tracked)], self._timeout / (TRIES_AT_ONCE + 1)
+        self._sent += sent
+        try:
+            while True:
+                done, _ = await asyncio.wait(
+                    tries, timeout=patience / 2, return_when=asyncio.FIRST_COMPLETED
+                )
+                if done:
+                    return min(done, key=lambda each: each.exception() is not None).result()
+                now = time.monotonic()
+                buffered = min(self._sent / SLOW_BYTES_PER_SECOND, BUFFERED_SECONDS_MAX)
+                if now >= max(begun, self._moved_at + buffered) + self._timeout:
+                    raise self._silence()
+                has_stalled = now >= active_at + buffered + patience
+                if has_stalled and len(tries) < TRIES_AT_ONCE and not self._free.locked():
+                    await self._free.acquire()
+                    note_activity()
+                    tries.append(self._start(tracked))
+        finally:
+            self._sent -= sent
+            for each in tries:
+                each.cancel()
 
     def moved(self) -> None:
-        """Note that a call has sent or received bytes. Any thread may call this."""
+        """Note that the `transfer` of this thread has sent or received bytes."""
         self._moved_at = time.monotonic()
+        self._own.note_activity()
+
+    async def patiently(self, request: Callable[[], Awaitable[Result]]) -> Result:
+        """Repeat a request for as long as the timeout, while the place is away or throttles."""
+        until = time.monotonic() + self._timeout
+        pauses = backoffs(FIRST_PAUSE_SECONDS, LAST_PAUSE_SECONDS)
+        while True:
+            pause = next(pauses)
+            try:
+                return await request()
+            except Unavailable:
+                if time.monotonic() + pause >= until or self.is_closed:
+                    raise
+            await asyncio.sleep(random.uniform(pause / 2, pause))  # noqa: S311  no secret
 
     def _silence(self) -> Unavailable:
         return Unavailable(f"{self._url} did not answer within {self._timeout:g} s")
