@@ -110,6 +110,8 @@ def test_other_parameters_and_headers_are_refused_by_name(address: str, bucket: 
         ("PUT", "/a?x-amz-server-side-encryption=AES256", {}),
         ("PUT", "/a?versionId=null", {}),
         ("PUT", "/a?partNumber=1", {}),
+        ("PUT", "/a?append&position=5", {}),
+        ("PUT", "/a?If-None-Match=*", {}),
         ("GET", "/a?versionid=1", {}),
         ("GET", "/a?response-set-cookie=1", {}),
         ("GET", "?list-type=3", {}),
@@ -121,6 +123,13 @@ def test_what_belongs_to_another_operation_is_refused(
     s3.put_object(Bucket=bucket, Key="a", Body=b"stays")
     assert send(method, f"{address}/{bucket}{rest}", b"", headers)[0] in (400, 403, 501)
     assert send("GET", f"{address}/{bucket}/a?v=2&20260101") == (200, b"stays")
+
+
+def test_parameters_that_s3_does_not_have_are_ignored(address: str, bucket: str) -> None:
+    url = f"{address}/{bucket}/a"
+    assert send("PUT", f"{url}?Content-Length=3&uploader=ann", b"abc")[0] == 200
+    assert send("GET", url) == (200, b"abc")
+    assert send("DELETE", f"{url}?_=1")[0] == 204
 
 
 def test_a_refused_bucket_is_not_created(address: str, s3: Any) -> None:

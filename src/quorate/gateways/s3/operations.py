@@ -233,18 +233,20 @@ def find_operation(
         is_taken = name in operation.takes and not name.startswith(_CHECKED)
         if is_taken or is_header(name) or name in _ALWAYS or name in naming:
             (name + value).encode()  # raises UnicodeError
-        elif not _is_for_browsers(operation, name):
+        elif not _means_nothing(operation, name, value, of_object=bool(key)):
             raise unsupported(f"the parameter {name} of this request")
     check_headers(operation, headers)
     return operation
 
 
-def _is_for_browsers(operation: Operation, name: str) -> bool:
+def _means_nothing(operation: Operation, name: str, value: str, *, of_object: bool) -> bool:
     """Return whether a parameter means nothing to S3, as in `logo.png?v=2`."""
     if operation.answer is listing.list_objects:
         return name in ("bucket", "key", "etag")  # what the redirect after a form adds
-    is_of_s3 = name.lower() in _OF_OBJECTS or name.lower().startswith(reading.OVERRIDE)
-    return operation.answer is reading.get_object and not is_of_s3
+    if not of_object or name.lower() in _OF_OBJECTS or name.lower().startswith(reading.OVERRIDE):
+        return False
+    # One without a value may name an operation that is new in S3, and must not overwrite an object.
+    return operation.answer is reading.get_object or (bool(value) and name.lower() not in _KNOWN)
 
 
 def check_headers(operation: Operation, headers: Mapping[str, str]) -> None:
