@@ -260,8 +260,7 @@ WRITTEN: Final = {
     "active groups": [kafka_groups.GROUPS_MAX],
     "members per group": [
         coordinator.MEMBERS_MAX,
-        coordinator.MEMBERS_BYTES_MAX,
-        coordinator.ASSIGNMENTS_BYTES_MAX,
+        coordinator.RECORD_BYTES_MAX,
     ],
     "offset metadata": [kafka_offsets.METADATA_BYTES_MAX],
     "partitions per transaction": [kafka_transactions.PARTITIONS_MAX],

@@ -26,6 +26,7 @@ from quorate.protocol.consumer_groups import (
     Tick,
     machine,
 )
+from quorate.streams.coordinator.records import encode_group
 
 SESSION, REBALANCE = 1_000, 5_000
 
@@ -215,7 +216,7 @@ def test_the_members_vote_for_an_assignor_that_all_know() -> None:
         ({"kind": "connect"}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
         ({"protocols": ()}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
         ({"protocols": (("sticky", b""),)}, ErrorCode.INCONSISTENT_GROUP_PROTOCOL),
-        ({"protocols": (("range", bytes(2**20)),)}, ErrorCode.GROUP_MAX_SIZE_REACHED),
+        ({"protocols": (("range", bytes(2**21)),)}, ErrorCode.GROUP_MAX_SIZE_REACHED),
     ],
 )
 def test_a_refused_join_leaves_the_group_alone(settings: dict[str, Any], error: ErrorCode) -> None:
@@ -224,10 +225,23 @@ def test_a_refused_join_leaves_the_group_alone(settings: dict[str, Any], error: 
     assert host.beat("a") == ErrorCode.NONE
 
 
+def test_a_large_group_is_stored_with_the_subscriptions_in_use() -> None:
+    wide = subscription(b"t", bytes(500_000))
+    protocols, host = (("range", wide), ("roundrobin", wide)), Host()
+    host.join("a", new=True, protocols=protocols)
+    host.join("b", new=True, protocols=protocols)
+    assert len(host.join("a", protocols=protocols).members) == 2
+    assert len(encode_group(host.stored)) < machine.RECORD_BYTES_MAX
+    host.fail_over()
+    assert [each.metadata("roundrobin") for each in host.stored.members] == [wide, wide]
+    assert host.sync("a", a=bytes(400_000)).error == ErrorCode.GROUP_MAX_SIZE_REACHED
+    assert host.sync("a", a=bytes(200_000)).error == ErrorCode.NONE
+
+
 def test_members_ids_and_assignments_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "MEMBERS_MAX", 2)
     assert stable().join("c", new=True).error == ErrorCode.GROUP_MAX_SIZE_REACHED
-    assert syncing().sync("a", a=bytes(2**20)).error == ErrorCode.GROUP_MAX_SIZE_REACHED
+    assert syncing().sync("a", a=bytes(2**21)).error == ErrorCode.GROUP_MAX_SIZE_REACHED
     host = Host()
     for name in "abc":
         host.join(name, new=True, confirms=True)

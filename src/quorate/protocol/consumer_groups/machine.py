@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
@@ -29,9 +30,10 @@ PATIENCE_MS: Final = 60_000
 """So long a client may wait for a silent coordinator. Their defaults are up to 40 seconds."""
 MEMBERS_MAX: Final = 1_000
 PROTOCOLS_MAX: Final = 16
-MEMBERS_BYTES_MAX: Final = 768 * 1024
-ASSIGNMENTS_BYTES_MAX: Final = 512 * 1024
-"""With both limits, a record fits into a value of the store."""
+RECORD_BYTES_MAX: Final = 1280 * 1024
+"""Of subscriptions and assignments together, so that a record fits into a value of the store."""
+SUBSCRIPTIONS_AS_ONE: Final = 4
+"""A member has a subscription for each assignor. So many count as one, since one is stored."""
 
 
 class GroupCoordinator:
@@ -83,9 +85,17 @@ class GroupCoordinator:
             self._expire()
         if self._phase is Phase.JOINING and len(self._waiting) == len(self._members):
             self._begin_generation()
-        self._output.record = self.record if self._must_store else None
+        self._output.record = self._record_to_store() if self._must_store else None
         self._output.wake_at = self._wake_at = self._next_timeout()
         return self._output
+
+    def _record_to_store(self) -> GroupRecord:
+        """Return the record. A large one has only the subscriptions in use, as in Kafka."""
+        record = self.record
+        whole = sum(_size(each, is_whole=True) + len(each.assignment) for each in record.members)
+        if whole <= RECORD_BYTES_MAX:
+            return record
+        return replace(record, members=tuple(e.only_for(self._protocol) for e in record.members))
 
     def commit_error(self, who: Identity, at: int, *, is_transactional: bool = False) -> ErrorCode:
         """Return why a client may not commit offsets now, or NONE. A commit is a sign of life."""
@@ -161,7 +171,8 @@ class GroupCoordinator:
             or not _common_protocols([member, *others])
         ):
             return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
-        if len(others) >= MEMBERS_MAX or sum(map(_size, [member, *others])) > MEMBERS_BYTES_MAX:
+        assignments = (each.assignment for each in self._members.values())
+        if len(others) >= MEMBERS_MAX or not _fits([member, *others], assignments):
             return ErrorCode.GROUP_MAX_SIZE_REACHED
         return ErrorCode.NONE
 
@@ -246,7 +257,7 @@ class GroupCoordinator:
         self._answer(member, Reply(ErrorCode.REBALANCE_IN_PROGRESS))
         self._waiting[member] = sync.ticket
         if self._phase is Phase.SYNCING and member == next(iter(self._members)):
-            if sum(map(len, sync.assignments.values())) > ASSIGNMENTS_BYTES_MAX:
+            if not _fits(self._members.values(), sync.assignments.values()):
                 self._answer(member, Reply(ErrorCode.GROUP_MAX_SIZE_REACHED))
                 return
             for each in list(self._members.values()):
@@ -329,7 +340,13 @@ def _topics(member: Member, protocol: str) -> set[str] | bytes | None:
         return metadata
 
 
-def _size(member: Member) -> int:
+def _fits(members: Iterable[Member], assignments: Iterable[bytes]) -> bool:
+    return sum(map(_size, members)) + sum(map(len, assignments)) <= RECORD_BYTES_MAX
+
+
+def _size(member: Member, *, is_whole: bool = False) -> int:
     texts = member.instance or "", member.client_id, member.host
-    protocols = sum(len(name.encode()) + len(data) + 8 for name, data in member.protocols)
-    return protocols + 2 * sum(len(text.encode()) for text in texts)  # its id repeats one of them
+    sizes = [len(data) for _, data in member.protocols]
+    size = sum(sizes) if is_whole else max([*sizes, sum(sizes) // SUBSCRIPTIONS_AS_ONE])
+    size += sum(len(name.encode()) + 8 for name, _ in member.protocols)
+    return size + 2 * sum(len(text.encode()) for text in texts)  # its id repeats one of them

@@ -34,8 +34,16 @@ class Member(msgspec.Struct, frozen=True):
     assignment: bytes = b""
 
     def metadata(self, protocol: str) -> bytes:
-        """Return its subscription for an assignor."""
-        return dict(self.protocols).get(protocol, b"")
+        """Return its subscription for an assignor, or the one that `only_for` has left."""
+        own = dict(self.protocols)
+        return (own[protocol] or max(own.values(), key=len)) if protocol in own else b""
+
+    def only_for(self, protocol: str) -> Member:
+        """Return it with one subscription. It brings the others when it joins again."""
+        names = [name for name, _ in self.protocols]
+        kept = names.index(protocol) if protocol in names else 0
+        protocols = ((e, self.metadata(e) if at == kept else b"") for at, e in enumerate(names))
+        return msgspec.structs.replace(self, protocols=tuple(protocols))
 
 
 class GroupRecord(msgspec.Struct, frozen=True):
