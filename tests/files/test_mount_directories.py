@@ -61,6 +61,18 @@ def with_mount(body: Body) -> None:
 
 
 @each_loss
+def test_a_rename_over_a_file_changes_the_time(lose: Body) -> None:
+    async def body(mounted: Mounted) -> None:
+        before = await mounted.status()
+        await lose(mounted)
+        await mounted.client.files.write("a/one.new", b"text")
+        await mounted.client.files.rename("a/one.new", "a/one")
+        assert (await mounted.status()).written_ns > before.written_ns
+
+    with_mount(body)
+
+
+@each_loss
 def test_writes_elsewhere_and_into_its_files_leave_a_directory_alone(lose: Body) -> None:
     async def body(mounted: Mounted) -> None:
         before = await mounted.status()

@@ -21,7 +21,15 @@ from quorate.errors import QuorateError
 from quorate.files.client.tree import HIDDEN, Found, found_in
 from quorate.files.entries import Kind, content_of, identity_of, name_in
 from quorate.store.port import Store
-from quorate.store.types import Event, EventKind, RangeResult, WatchDetail, WatchRequest
+from quorate.store.types import (
+    Event,
+    EventKind,
+    KeyValue,
+    Range,
+    RangeResult,
+    WatchDetail,
+    WatchRequest,
+)
 
 COUNTED_MAX: Final = 10_000
 """A directory with more names has one link, which tells programs that the number is unknown."""
@@ -41,6 +49,13 @@ class NameChange(NamedTuple):
     found: Found | None
     is_new: bool
     """Whether the name was added, replaced or removed."""
+
+
+def _may_be_renamed(before: KeyValue, now: KeyValue) -> bool:
+    """Return whether another file may have been given a name between two of its versions."""
+    found = found_in(now)
+    is_rewritten = not found.entry.id and now.version == before.version + 1  # a rename gives an id
+    return not is_rewritten and identity_of(*found) != identity_of(*found_in(before))
 
 
 class Summary:
@@ -165,12 +180,17 @@ class Directories:
         page = await self._store.range(content_of(directory, HIDDEN, FIRST_PAGE))
         if page.more and page.count <= COUNTED_MAX:
             page = await self._store.range(content_of(directory, HIDDEN, COUNTED_MAX))
+        summary = self._forgotten.get(directory) or self._summaries.get(inode)
+        if summary is not None and summary.id == directory:
+            await self._note_replaced(summary, page)
         if not self.is_followed(inode) and not inode.is_removed:
             self.begin(inode, page)
 
     async def _catch_up(self, inode: Inode, summary: Summary) -> None:
         since = summary.watched_revision
         changed = await self._written_since(summary)
+        if changed is not None:
+            await self._note_replaced(summary, changed)
         is_same = self._summaries.get(inode) is summary and summary.watched_revision == since
         if not is_same or inode in self._watches:
             return  # another call was faster
@@ -178,6 +198,21 @@ class Directories:
             self._start_watch(inode, summary)
         else:
             await self._read(inode)
+
+    async def _note_replaced(self, summary: Summary, page: RangeResult) -> None:
+        """Note names that got another file while there was no watch, as by a rename over them."""
+        since = summary.watched_revision
+        written = [each for each in page.items if each.create_revision <= since < each.mod_revision]
+        if not written:
+            return
+        before = {}
+        with suppress(QuorateError):  # without the history, an edit counts as a replacement too
+            earlier = Range(written[0].key, written[-1].key + b"\0", revision=since)
+            found = (await self._store.range(earlier)).items
+            before = {each.key: each for each in found}
+        for each in written:
+            if each.key not in before or _may_be_renamed(before[each.key], each):
+                summary.touch(each.mod_revision)
 
     async def _written_since(self, summary: Summary) -> RangeResult | None:
         """Return what `Summary.catch_up` takes, or None if a write came between the two reads."""
