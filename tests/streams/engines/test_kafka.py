@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
@@ -9,9 +10,9 @@ from uuid import uuid4
 import pytest
 from aiokafka.conn import AIOKafkaConnection
 from aiokafka.protocol.admin import DeleteTopicsRequest
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
-from tests.engines.kafka_servers import HOW_TO_GET, JARS, KafkaServers
+from tests.engines.kafka_servers import HOW_TO_GET, JARS, KafkaServers, java
 from tests.gateways.kafka.programs.observer import SECONDS, Observer, numbered, only
 from tests.gateways.kafka.test_our_client import send_and_repeat
 from tests.waiting import until
@@ -226,3 +227,37 @@ def test_a_deletion_that_may_still_arrive_has_an_unknown_outcome(client, monkeyp
     with pytest.raises(OutcomeUnknown):
         topic.drop()
     assert topic.drop()
+
+
+def test_a_new_group_starts_at_the_offsets_of_kafkas_group(topic, others):
+    topic.create(partitions=1)
+    for value in "abc":
+        topic.send(value)
+    groups = {start: uuid4().hex for start in ("earliest", "latest")}
+
+    def commit_in_kafka(group, offset):
+        with closing(Consumer({**others.settings, "group.id": group})) as theirs:
+            theirs.commit(offsets=[TopicPartition(topic.name, 0, offset)], asynchronous=False)
+
+    for start, group in groups.items():
+        commit_in_kafka(group, 1)
+        assert values(topic, group=group, start=start) == ["b", "c"]
+        commit_in_kafka(group, 0)
+        assert values(topic, group=group, start=start) == []
+    assert values(topic, group=uuid4().hex) == ["a", "b", "c"]
+
+
+def test_quotas_slow_the_client_down_for_longer_than_its_timeout(tmp_path):
+    settings = {"quota.window.num": 2}
+    with KafkaServers(tmp_path, 1, settings=settings) as kafka:
+        quotas = "producer_byte_rate=100000,consumer_byte_rate=100000"
+        tool = [*java("kafka.admin.ConfigCommand"), "--bootstrap-server", kafka.addresses[0]]
+        change = ["--alter", "--add-config", quotas, "--entity-type", "clients", "--entity-default"]
+        subprocess.run([*tool, *change], check=True, capture_output=True)
+        with Client("memory:", streams=kafka.url, timeout=5) as client:
+            topic = client.topic("limited", partitions=1)
+            with topic.producer() as producer:
+                for _ in range(2_000):
+                    producer.send(bytes(1_000))
+            assert topic.send(b"last").offset == 2_000
+            assert len(values(topic)) == 2_001

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 from quorate.engines.cluster.group_recovery import GroupRecovery
@@ -48,6 +48,10 @@ class Broker(Protocol):
     async def recover(self, shard: int, *, force: bool) -> GroupRecovery | None:  # noqa: ARG002  a default
         """Bring a shard back from its best copy. None: it has not lost its majority."""
         raise UnsupportedByEngine("only topics on a Quorate cluster can be recovered")
+
+    async def outside_offsets(self, group: str, topic: TopicRecord) -> Mapping[int, int]:  # noqa: ARG002  a default
+        """Return the offsets that the engine's own clients have committed outside the store."""
+        return {}
 
     async def write(
         self, shard: int, commands: Sequence[ClientCommand], *, retries: bool = True

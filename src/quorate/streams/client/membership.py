@@ -208,6 +208,13 @@ class Membership:
             return
         assert self._lease is not None
         stored = await committed_offsets(self._source, self._group, topic)
+        if not stored.keys() >= keys.keys():
+            outside = await self._context.broker.outside_offsets(self._group, topic)
+            # Only a new group takes them over. Another member may be in the middle of that.
+            if stored.items() < outside.items():
+                logger.warning("the group %r starts at the offsets of Kafka's group", self._group)
+                await self._note_missing(topic, outside)
+                stored = await committed_offsets(self._source, self._group, topic)
         if self._start != "earliest" and not stored.keys() >= keys.keys():
             await self._note_start(topic, max(stored, default=-1))
             stored = await committed_offsets(self._source, self._group, topic)
@@ -243,12 +250,13 @@ class Membership:
         if isinstance(self._start, int | Mapping):
             await check_reached(broker, topic, old, found)
         found += await offsets_at(broker, topic, added, "earliest")
+        await self._note_missing(topic, dict(zip((*old, *added), found, strict=True)))
+
+    async def _note_missing(self, topic: TopicRecord, found: Mapping[int, int]) -> None:
+        """Give offsets to those of some partitions that have none, in this order."""
         puts = [
-            Put(
-                offsets.offset_key(self._group, topic.name, index),
-                encode_offset(offset, topic.id),
-            )
-            for index, offset in zip((*old, *added), found, strict=True)
+            Put(offsets.offset_key(self._group, topic.name, index), encode_offset(offset, topic.id))
+            for index, offset in found.items()
         ]
         # A topic that Kafka's own tools have deleted leaves its offsets behind.
         prefix = offsets.offsets_prefix(self._group, topic.name)

@@ -9,8 +9,10 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from aiokafka.protocol import admin
+from aiokafka.protocol.commit import OffsetFetchRequest
+from aiokafka.protocol.coordination import FindCoordinatorRequest
 
-from quorate.errors import OutcomeUnknown
+from quorate.errors import OutcomeUnknown, PermissionDenied
 from quorate.streams import topics
 from quorate.streams.kafka import codes
 from quorate.streams.kafka.configs import changed_configs, configs_of, settings_of
@@ -24,6 +26,7 @@ IN_SYNC: Final = {"min.insync.replicas": "2"}
 """With Kafka's default, a leader that is left alone acknowledges what no other broker has."""
 HIDDEN: Final = TopicSettings(batch_bytes=topics.BATCH_BYTES_MAX)
 """For a user who may not see a topic's configs. Kafka then says what is too large."""
+OFFSETS_TOPIC: Final = "__consumer_offsets"
 
 Result = TypeVar("Result")
 
@@ -159,6 +162,26 @@ class Admin:
         await self.retrying(attempt)
         await self._spread(name, is_gone)
         return True
+
+    async def group_offsets(self, group: str, topic: TopicRecord) -> dict[int, int]:
+        """Return the offsets of Kafka's own group; none if the user may not see it."""
+        ask, name = self._connections.ask, topic.name
+
+        async def attempt(deadline: float) -> dict[int, int]:
+            # Without this topic no group has offsets, and a search for a coordinator creates it.
+            states = await self._connections.refresh([OFFSETS_TOPIC], deadline)
+            if states[OFFSETS_TOPIC].code == codes.NO_TOPIC:
+                return {}
+            found = await ask(None, FindCoordinatorRequest(group, 0), deadline)
+            _check(found.error_code, name)
+            request = OffsetFetchRequest(group, [(name, list(range(len(topic.shards))))])
+            response = await ask(found.coordinator_id, request, deadline)
+            _check(response.error_code, name)
+            return {e[0]: e[1] for _, own in response.topics for e in own if e[1] >= 0}
+
+        with suppress(PermissionDenied):
+            return await self.retrying(attempt)
+        return {}
 
     async def _state(self, name: str, deadline: float) -> TopicState:
         state = (await self._connections.refresh([name], deadline))[name]

@@ -82,6 +82,10 @@ class KafkaBroker(Broker):
         await delete_offsets(self._store, name, later_id, in_kafka=True)
         return existed
 
+    async def outside_offsets(self, group: str, topic: TopicRecord) -> Mapping[int, int]:
+        """Ask the coordinator of Kafka's group of that name."""
+        return await self._admin.group_offsets(group, topic)
+
     async def write(
         self,
         shard: int,  # noqa: ARG002  leaders are looked up

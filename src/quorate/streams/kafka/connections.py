@@ -16,7 +16,7 @@ from quorate.runtime.concurrency.backoff import backoffs
 from quorate.runtime.concurrency.tasks import shielded
 from quorate.streams.kafka import codes
 from quorate.streams.kafka.address import KafkaAddress
-from quorate.streams.kafka.requests import Metadata, TopicState
+from quorate.streams.kafka.requests import Fetch, Metadata, TopicState
 from quorate.streams.requests import WAIT_SECONDS_MAX
 
 Host: TypeAlias = tuple[str, int]
@@ -41,6 +41,11 @@ class RetryError(Exception):
         self.was_sent = was_sent
 
 
+def _pause_in(response: Any) -> float:
+    """Return for how many seconds a broker throttles the client after this response."""
+    return float(getattr(response, "throttle_time_ms", 0)) / 1000
+
+
 class Connections:
     """A connection carries one request at a time, since a waiting fetch holds up all behind it."""
 
@@ -60,12 +65,15 @@ class Connections:
         """Of connections that were closed. With TLS, that takes an answer of the broker."""
         self._informant = address.hosts[0]
         """It gets all that any broker can answer, since another one may know less than it."""
-        self._closed = False
+        self._pauses: dict[tuple[Host, type], float] = {}
+        """Until when a broker wants no further request of a kind, because of a quota."""
+        self._closed = asyncio.Event()
 
     async def tries(self, seconds: float | None = None) -> AsyncIterator[float]:
         """Yield the deadline again and again until it has passed, with growing pauses."""
         loop, pauses = asyncio.get_running_loop(), backoffs(PAUSE_SECONDS, PAUSE_SECONDS_MAX)
-        deadline = loop.time() + (self.timeout if seconds is None else seconds)
+        begin = max([loop.time(), *self._pauses.values()])
+        deadline = begin + (self.timeout if seconds is None else seconds)
         while loop.time() < deadline:
             yield deadline
             await asyncio.sleep(min(next(pauses), deadline - loop.time()))
@@ -84,11 +92,24 @@ class Connections:
         host = self._informant if broker is None else self.brokers.get(broker)
         if host is None:
             raise RetryError("there is no leader")
-        if broker is None:
-            deadline = min(deadline, asyncio.get_running_loop().time() + self.patience)
+        loop = asyncio.get_running_loop()
+        seconds = deadline - loop.time()
+        seconds = min(seconds, self.patience) if broker is None else seconds
+        while True:
+            # A broker that throttles is alive, so its pause does not count against the deadline.
+            with suppress(TimeoutError):
+                if (until := self._pauses.get((host, type(request)), 0.0)) > loop.time():
+                    async with asyncio.timeout_at(until):
+                        await self._closed.wait()
+            response = await self._exchange(host, request, seconds)
+            # Other requests are carried out in spite of a quota. A fetch comes back empty.
+            if not (isinstance(request, Fetch) and _pause_in(response) and not response.topics):
+                return response
+
+    async def _exchange(self, host: Host, request: Any, seconds: float) -> Any:
         connection = None
         try:
-            async with asyncio.timeout_at(deadline):
+            async with asyncio.timeout(seconds):
                 connection = await self._take(host)
                 response = await connection.send(request)
         except BaseException as error:
@@ -104,12 +125,21 @@ class Connections:
             self._avoid(host)
             reason = f"{host[0]}:{host[1]}: {str(error) or type(error).__name__}"
             raise RetryError(reason, was_sent=connection is not None) from error
+        if pause := _pause_in(response):
+            # The broker reads nothing from this connection meanwhile.
+            loop, kind = asyncio.get_running_loop(), (host, type(request))
+            self._pauses[kind] = max(self._pauses.get(kind, 0.0), loop.time() + pause)
+            loop.call_later(pause, self._give_back, host, connection)
+        else:
+            self._give_back(host, connection)
+        return response
+
+    def _give_back(self, host: Host, connection: Any) -> None:
         self._busy.discard(connection)
-        if self._closed or len(self._idle.setdefault(host, [])) >= IDLE_MAX:
+        if self._closed.is_set() or len(self._idle.setdefault(host, [])) >= IDLE_MAX:
             connection.close()
         else:
             self._idle[host].append(connection)
-        return response
 
     def _avoid(self, host: Host) -> None:
         """Note that a broker has failed."""
@@ -120,7 +150,7 @@ class Connections:
             each.close()
 
     async def _take(self, host: Host) -> Any:
-        if self._closed:
+        if self._closed.is_set():
             raise Unavailable(CLIENT_CLOSED)
         idle, address = self._idle.get(host, []), self._address
         while idle and not idle[-1].connected():
@@ -196,7 +226,7 @@ class Connections:
 
     async def close(self) -> None:
         """Close all connections."""
-        self._closed = True
+        self._closed.set()
         for each in (*self._busy, *(each for idle in self._idle.values() for each in idle)):
             each.close()
         self._idle.clear()

@@ -78,7 +78,7 @@ _METADATA: Final = _request(
         with_topic_rights=Boolean,
     ),
     _flexible(
-        throttle_ms=Int32,
+        throttle_time_ms=Int32,
         brokers=_list(id=Int32, host=_TEXT, port=Int32, rack=_TEXT),
         cluster_id=_TEXT,
         controller_id=Int32,
@@ -122,7 +122,7 @@ _FETCH: Final = _request(
         rack=_TEXT,
     ),
     _flexible(
-        throttle_ms=Int32,
+        throttle_time_ms=Int32,
         error_code=Int16,
         session=Int32,
         topics=_list(
@@ -154,7 +154,7 @@ _SET_CONFIGS: Final = _request(
         validate_only=Boolean,
     ),
     _plain(
-        throttle_ms=Int32,
+        throttle_time_ms=Int32,
         resources=types.Array(_plain(code=Int16, message=_OLD_TEXT, kind=Int8, name=_OLD_TEXT)),
     ),
 )
