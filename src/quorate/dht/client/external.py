@@ -27,7 +27,7 @@ from quorate.dht.client.router import Router
 from quorate.dht.functions import ValueEncoding
 from quorate.dht.keys import KEY_BYTES_MAX, KINDS, MERGING, PLAIN, SERIAL, map_of, name_of
 from quorate.dht.requests import Found, Page, Version
-from quorate.engines.maps.port import Entries, Entry, KeyWrite, MapStore
+from quorate.engines.maps.port import REMOVED, Entries, Entry, KeyWrite, MapStore
 from quorate.engines.seal_check import FRESH_SECONDS, VALID_SECONDS, seconds_now
 from quorate.errors import (
     CLIENT_CLOSED,
@@ -351,6 +351,8 @@ def _page_of(prefix: bytes, entries: Entries) -> Page:
 def _is_news(reported: dict[bytes, tuple[int, int]], key: bytes, version: tuple[int, int]) -> bool:
     """Return whether a version is newer than the last one reported of its key, and note it."""
     known = reported.pop(key, None)
+    if version[1] == REMOVED:
+        return True
     reported[key] = max(version, known or version)
     if len(reported) > VERSIONS_MAX:
         del reported[next(iter(reported))]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Any, Final
 
-from quorate.engines.cassandra.session import ReadTooLarge, Session
+from quorate.engines.cassandra.session import TRIES, ReadTooLarge, Session
 from quorate.errors import UnsupportedByEngine
 
 STATEMENT: Final = (
@@ -37,16 +37,19 @@ async def buckets_by_map(session: Session, prepared: Any) -> dict[bytes, set[int
         statement, position = prepared.bind((start, end)), None
         statement.fetch_size = PARTITIONS_PER_PAGE
         may_shrink = end - start > (last - first) // SMALLEST_SHARE
+        tries = 1 if may_shrink else TRIES
         try:
             while True:
                 result = await session.execute(
-                    session.call(), statement, may_shrink=may_shrink, paging_state=position
+                    session.call(), statement, scan_tries=tries, paging_state=position
                 )
                 for name, bucket in result.current_rows:
                     found.setdefault(name, set()).add(bucket)
                 if not (position := result.paging_state):
                     break
         except ReadTooLarge:
+            if not may_shrink:
+                raise
             middle = (start + end) // 2
             waiting += [(start, middle), (middle, end)]
     return found

@@ -13,7 +13,7 @@ from cassandra import ConsistencyLevel
 
 from quorate.engines.cassandra.clock import NodeClock
 from quorate.engines.cassandra.listing import buckets_by_map
-from quorate.engines.cassandra.session import ReadTooLarge, Session
+from quorate.engines.cassandra.session import TRIES, ReadTooLarge, Session
 from quorate.engines.maps.calls import for_each
 from quorate.engines.maps.port import Entries, Entry
 
@@ -80,6 +80,8 @@ class Scans:
                 result = await self._next_page(cursor)
                 break
             except ReadTooLarge:  # a page adds up the tombstones between all its rows
+                if cursor.rows == 1:
+                    raise
                 cursor.rows = max(1, cursor.rows // GROWTH)
         cursor.position = result.paging_state
         now_ms = self.clock.now_ms()
@@ -106,15 +108,21 @@ class Scans:
         statement.fetch_size = rows
         # A position is a partition and a row, so it fits both statements.
         return await self.session.execute(
-            call, statement, may_shrink=cursor.rows > 1, paging_state=cursor.position
+            call,
+            statement,
+            scan_tries=1 if cursor.rows > 1 else TRIES,
+            paging_state=cursor.position,
         )
 
     async def has_entries(self, name: bytes, buckets: Sequence[int]) -> bool:
-        """Return whether some buckets of a map have an entry with a value."""
-        async with aclosing(self.pages(name, buckets, ConsistencyLevel.QUORUM)) as pages:
-            async for page in pages:
-                if page:
-                    return True
+        """Return whether some buckets of a map have an entry with a value, or may have one."""
+        try:
+            async with aclosing(self.pages(name, buckets, ConsistencyLevel.QUORUM)) as pages:
+                async for page in pages:
+                    if page:
+                        return True
+        except ReadTooLarge:
+            return True  # such a map has to be listed and dropped most of all
         return False
 
     async def names(self) -> list[bytes]:

@@ -39,6 +39,7 @@ from quorate.errors import (
     InvalidRequest,
     PermissionDenied,
     QuorateError,
+    Refused,
     Unauthenticated,
 )
 from quorate.runtime.concurrency.lasting_threads import LastingExecutor, in_thread, start_thread
@@ -57,7 +58,7 @@ BY_NAME: Final = "by name"
 """The profile whose rows are dicts."""
 
 
-class ReadTooLarge(Exception):  # noqa: N818  named like the errors of the package
+class ReadTooLarge(Refused):
     """The replicas have failed a read, as they do when it passes too many tombstones."""
 
 
@@ -236,15 +237,15 @@ class Session:
         statement: Any,
         *,
         writes: bool = False,
-        may_shrink: bool = False,
+        scan_tries: int = 0,
         **options: object,
     ) -> Any:
         """Return the driver's result. Raises Unavailable, OutcomeUnknown and refusals.
 
-        If the caller `may_shrink` its read, it gets ReadTooLarge in place of further tries.
+        A scan gets ReadTooLarge once the replicas have failed it `scan_tries` times.
         """
         await self._turns.enter(call)
-        answered, refusals = False, 0
+        answered, refusals, failed_reads = False, 0, 0
         try:
             while True:
                 seconds = min(self._left(call), self._try_seconds)
@@ -253,8 +254,13 @@ class Session:
                 if not isinstance(error, Exception):
                     answered = True
                     return request.result()
-                if may_shrink and isinstance(error, cassandra.ReadFailure):
-                    raise ReadTooLarge
+                failed_reads += isinstance(error, cassandra.ReadFailure)
+                if 0 < scan_tries <= failed_reads:
+                    raise ReadTooLarge(
+                        f"{self.url} aborted a scan, as it does when a map has more tombstones "
+                        "than tombstone_failure_threshold: compact the table, raise that setting, "
+                        "or drop the map if it is a plain one"
+                    )
                 if isinstance(error, cassandra.OperationTimedOut):
                     self._avoid(error.last_host)
                 if (

@@ -11,6 +11,8 @@ from quorate.protocol.leaderless import MapConsistency
 
 KEPT_SECONDS: Final = 3_600
 """How long an engine remembers the version of an entry that was deleted or has expired."""
+REMOVED: Final = 1
+"""Ends the version of a change that removed a key with its version, which may then begin lower."""
 
 
 class Entry(NamedTuple):

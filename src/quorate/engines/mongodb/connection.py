@@ -26,6 +26,8 @@ from quorate.errors import (
     InvalidRequest,
     PermissionDenied,
     QuorateError,
+    QuotaExceeded,
+    Refused,
     Unauthenticated,
 )
 from quorate.runtime.concurrency.lasting_threads import in_thread
@@ -45,7 +47,15 @@ SILENCE_SECONDS: Final = (2.0, 10.0)
 """The least and the most time after a heartbeat for which a server may be silent."""
 UNAUTHORIZED: Final = 13
 AUTHENTICATION_FAILED: Final = 18
-OUT_OF_DISK_SPACE: Final = 14031
+DUPLICATE_KEY: Final = 11000
+REFUSALS: Final[dict[int | None, tuple[type[QuorateError], str]]] = {
+    UNAUTHORIZED: (PermissionDenied, "refused the user"),
+    121: (Refused, "has a validator that refused the entry"),
+    371: (PermissionDenied, "blocks writes"),
+    8000: (Refused, "refused the request"),  # Atlas, for its quotas and its roles
+    12501: (QuotaExceeded, "is over its quota"),
+    14031: (DiskFull, "has no space"),
+}
 
 Result = TypeVar("Result")
 
@@ -149,7 +159,10 @@ class Connection:
         if refusal := self._refusal(error, call.reason):
             raise refusal from None
         # If an earlier try was sent, the driver raises the error of that one instead.
-        if writes and not isinstance(error, errors.ServerSelectionTimeoutError):
+        is_harmless = isinstance(error, errors.ServerSelectionTimeoutError) or (
+            isinstance(error, errors.PyMongoError) and error.has_error_label("NoWritesPerformed")
+        )
+        if writes and not is_harmless:
             call.in_doubt = True
         if self.is_closed:
             raise call.closed() from None
@@ -157,15 +170,14 @@ class Connection:
             raise call.failure() from None
 
     def _refusal(self, error: Exception, reason: str) -> QuorateError | None:
-        code = getattr(error, "code", None)
+        code = _code_of(error)
         # A certificate or a cloud's identity logs in without a name in the URL.
         logs_in = self._address.login or "authmechanism" in self._options
         if code == AUTHENTICATION_FAILED or (code == UNAUTHORIZED and not logs_in):
             return Unauthenticated(f"{self.url} refused the login: {reason}")
-        if code == UNAUTHORIZED:
-            return PermissionDenied(f"{self.url} refused the user: {reason}")
-        if code == OUT_OF_DISK_SPACE:
-            return DiskFull(f"{self.url} has no space: {reason}")
+        if code in REFUSALS:
+            kind, text = REFUSALS[code]
+            return kind(f"{self.url} {text}: {reason}")
         if isinstance(error, errors.ConfigurationError):
             return ConfigurationError(f"can't use {self.url}: {reason}")
         return None
@@ -204,6 +216,16 @@ def _check_options(query: str, options: dict[str, str]) -> None:
                 f"in the maps URL, the option {option.partition('=')[0]!r} is unknown, has an "
                 "invalid value, or names a missing file"
             ) from None
+
+
+def _code_of(error: Exception) -> int | None:
+    """Return the server's code, unless the request has written something in spite of it."""
+    if isinstance(error, errors.BulkWriteError):
+        details = error.details
+        codes = {each["code"] for each in details["writeErrors"]} - {DUPLICATE_KEY}
+        has_written = details["nUpserted"] or details["nModified"] or details["writeConcernErrors"]
+        return codes.pop() if len(codes) == 1 and not has_written else None
+    return None if isinstance(error, errors.WriteConcernError) else getattr(error, "code", None)
 
 
 def _reason_of(error: Exception) -> str:

@@ -19,7 +19,7 @@ from pymongo.errors import BulkWriteError, DuplicateKeyError
 
 from quorate.engines.maps.calls import for_each
 from quorate.engines.maps.port import KeyWrite
-from quorate.engines.mongodb.connection import Connection
+from quorate.engines.mongodb.connection import DUPLICATE_KEY, Connection
 from quorate.engines.mongodb.documents import Document, entry_of, id_of, replacement
 from quorate.errors import QuorateError, Unavailable
 
@@ -27,7 +27,6 @@ KEYS_PER_REQUEST: Final = 100
 BYTES_PER_REQUEST: Final = 1024 * 1024
 REQUESTS_AT_ONCE: Final = 16
 """The server makes the writes of one request in one thread, so many are spread over several."""
-DUPLICATE_KEY: Final = 11000
 
 Outcome: TypeAlias = tuple[int, int] | QuorateError
 """A write's version, or its error."""
@@ -49,9 +48,8 @@ class Writer:
 
         async def write_part(some: Sequence[KeyWrite]) -> Sequence[Outcome]:
             if failure:  # each further part would take another timeout
-                return [Unavailable(f"not sent, because another write failed: {failure[0]}")] * len(
-                    some
-                )
+                unsent = Unavailable(f"not sent, because another write failed: {failure[0]}")
+                return [unsent if failure[0].may_have_happened else failure[0]] * len(some)
             outcomes = await self._write_part(entries, name, some)
             failure.extend(each for each in outcomes if isinstance(each, QuorateError))
             return outcomes
