@@ -152,6 +152,8 @@ class Endpoints:
         self._current = 0
         self.connection: ServerConnection = ServerConnection(", ".join(addresses))
         """Whether a server answers."""
+        self.revision = 0
+        """The highest one in any answer."""
 
     @property
     def has_identity(self) -> bool:
@@ -256,6 +258,7 @@ class Endpoints:
         metadata = () if method == _LOG_IN else await self._metadata()
         answer = await call(request, timeout=seconds, metadata=metadata)
         self.connection.made(self._addresses[self._current])
+        self.revision = max(self.revision, answer.header.revision)
         return answer
 
     def refusal_or_move(self, error: AioRpcError) -> QuorateError | None:

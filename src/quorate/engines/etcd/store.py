@@ -6,6 +6,7 @@ import logging
 import math
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -38,6 +39,7 @@ from quorate.errors import (
     LeaseNotFound,
     OutcomeUnknown,
     QuorateError,
+    QuotaExceeded,
 )
 from quorate.runtime.concurrency.tasks import TaskScope, logged_by
 from quorate.runtime.transport.tls import TlsConfig
@@ -281,7 +283,35 @@ class EtcdStore:
             await self._seal.before(writes=False)
 
     async def _write(self, command: Operation, method: str, request: Any) -> Any:
-        return await self._seal.write(command, lambda: self._ask_once(method, request))
+        async def send() -> Any:
+            before = self._endpoints.revision
+            try:
+                return await self._ask_once(method, request)
+            except QuotaExceeded as error:
+                # etcd applies the writes that fill it, and answers them like those that it refuses.
+                is_unknown = True
+                with suppress(QuorateError):
+                    is_unknown = await self._may_have_run([command], before)
+                if is_unknown:
+                    raise OutcomeUnknown(f"{error}, but it may have applied this write") from error
+                raise
+
+        return await self._seal.write(command, send)
+
+    async def _may_have_run(self, branch: Sequence[Operation], since: int) -> bool:
+        """Return False if the store shows that a branch has changed nothing after a revision."""
+        if put := next((each for each in branch if isinstance(each, Put)), None):
+            found = await self.get(put.key)
+            return found is not None and found.mod_revision > since
+        for each in branch:
+            if isinstance(each, Commit):
+                if any([await self._may_have_run(e, since) for e in (each.then, each.otherwise)]):
+                    return True
+            elif isinstance(each, Delete | DeleteRange):
+                await self.get(OWNERSHIP)
+                if self._endpoints.revision > since:
+                    return True
+        return False
 
     async def _ask(self, method: str, request: Any) -> Any:
         self._check_open()

@@ -10,7 +10,8 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 import psycopg
-from psycopg.conninfo import conninfo_to_dict
+from psycopg import pq
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from quorate.errors import ConfigurationError
 from quorate.runtime.transport.tls import TlsConfig
@@ -49,9 +50,17 @@ class Address:
         if tls is not None:
             parameters = _tls_parameters(tls) | parameters
         parameters.setdefault("fallback_application_name", "quorate")
+        self._given = parameters | {"client_encoding": "UTF8"}
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Read the list of servers again: like libpq, a client follows its service file."""
+        parameters = _from_service(self._given) | self._given
+        wanted = parameters.get("target_session_attrs") or os.environ.get("PGTARGETSESSIONATTRS")
+        self.needs_writes = wanted == "read-write"
+        """Whether a read-only server must not even answer reads."""
         # The engine finds the primary itself, since libpq's refusal of a standby has no code.
-        parameters |= {"client_encoding": "UTF8", "target_session_attrs": "any"}
-        self._servers = _servers_of(parameters)
+        self._servers = _servers_of(parameters | {"target_session_attrs": "any"})
 
     def __repr__(self) -> str:
         return f"Address({self.shown!r})"
@@ -116,14 +125,25 @@ def _tls_parameters(tls: TlsConfig) -> dict[str, str]:
     return {"sslmode": "verify-full", **{name: path for name, path in files.items() if path}}
 
 
+def _from_service(parameters: dict[str, str]) -> dict[str, str]:
+    """Return the servers that a service's file names, if the URL or PGSERVICE has a service."""
+    if "service" not in parameters and "PGSERVICE" not in os.environ:
+        return {}
+    # Only libpq knows where the files are. With this mode it reads them, and connects to nothing.
+    unopened = pq.PGconn.connect_start(make_conninfo(**parameters | {"sslmode": "none"}).encode())
+    try:
+        found = {each.keyword.decode(): os.fsdecode(each.val) for each in unopened.info if each.val}
+    finally:
+        unopened.finish()
+    return {name: found[name] for name in (*_PER_SERVER, "target_session_attrs") if name in found}
+
+
 def _servers_of(parameters: dict[str, str]) -> list[dict[str, str]]:
     """Split the lists of hosts and ports. One port counts for all hosts."""
-    # A service's file goes before the variables, and only libpq reads it.
-    variables = {} if "service" in parameters or "PGSERVICE" in os.environ else os.environ
     lists = {
         name: text.split(",")
         for name, variable in _PER_SERVER.items()
-        if (text := parameters.get(name) or variables.get(variable))
+        if (text := parameters.get(name) or os.environ.get(variable))
     }
     count = max((len(each) for name, each in lists.items() if name != "port"), default=1)
     if len(lists.get("port", ())) == 1:

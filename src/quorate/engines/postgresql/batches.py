@@ -22,7 +22,7 @@ from quorate.engines.postgresql.connection import (
     ScriptFailedError,
 )
 from quorate.engines.postgresql.requests import Answer, Reply
-from quorate.engines.postgresql.schema import NO_PRIVILEGE
+from quorate.engines.postgresql.schema import DISK_FULL, NO_PRIVILEGE, READ_ONLY
 from quorate.engines.postgresql.servers import Servers
 from quorate.errors import (
     CLIENT_CLOSED,
@@ -49,7 +49,6 @@ ASK_SERVER: Final = (
 """Combines the ids of the cluster and the database. It is 0 on a server that hides them."""
 PLAIN_SQL: Final = b"SELECT "
 """How the reads begin that need no function, and so work with the schema of every release."""
-DISK_FULL: Final = "53100"
 PASSING: Final = ("08", "25006", "40", "53", "55", "57", "58", "0A000", "3F000", "42883", "42P01")
 """How the SQLSTATEs begin after which a new connection may do better: the server stops, is
 overloaded, has become a standby, or has lost the schema."""
@@ -331,6 +330,8 @@ class Writes(Batcher):
             self._doubt(may_have_run=was_in_doubt)
             if error.code == DISK_FULL:
                 raise DiskFull(f"{self._servers.shown} has no space left: {error}") from None
+            if error.code == READ_ONLY and connection.is_read_only and not was_in_doubt:
+                raise self._servers.read_only(error) from None
             raise
         if reply.status == "new session":
             self._doubt(may_have_run=was_in_doubt)

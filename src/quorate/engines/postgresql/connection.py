@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -21,6 +22,11 @@ from quorate.platforms.watched_sockets import on_watching_loop, watch
 
 CONNECT_SECONDS_MIN: Final = 2
 """The shortest `connect_timeout` that libpq takes."""
+_IS_FULL: Final = re.compile("too many (clients|connections)|remaining connection slots")
+_KEEPS_OUT: Final = re.compile(
+    r'permission denied for database|not permitted to log in|pg_hba\.conf|" does not exist'
+)
+"""libpq has no SQLSTATE for a failed login. In other languages, only a password is a sign."""
 
 
 class ConnectionFailedError(Exception):
@@ -28,7 +34,15 @@ class ConnectionFailedError(Exception):
 
 
 class LoginFailedError(ConnectionFailedError):
-    """The server asked for a password, and did not let the client in."""
+    """The server did not let the client in."""
+
+
+class StandbyError(ConnectionFailedError):
+    """The server follows another one."""
+
+
+class ReadOnlyError(ConnectionFailedError):
+    """The server is no standby, but its transactions are read-only."""
 
 
 class ScriptFailedError(Exception):
@@ -58,6 +72,8 @@ class Connection:
         self.is_open = True
         self.is_direct = False
         """Whether no pooler is in between."""
+        self.is_read_only = False
+        """Whether it was made to a read-only server, because no other one takes writes."""
         self.channel = ""
         """The channel that it listens on."""
         self.on_notification: Callable[[bytes], None] | None = None
@@ -72,9 +88,13 @@ class Connection:
         try:
             return cls(await _connect(autocommit=True, **parameters))
         except psycopg.Error as error:
-            # libpq has no SQLSTATE for a failed login.
-            was_asked = _was_asked_for_password(error) or await _asks_over_tls(error, parameters)
-            failure = (LoginFailedError if was_asked else ConnectionFailedError)(_first_line(error))
+            reason = _first_line(error)
+            is_refused = not _IS_FULL.search(reason) and (
+                _KEEPS_OUT.search(reason.partition("FATAL:")[2])
+                or _was_asked_for_password(error)
+                or await _asks_over_tls(error, parameters)
+            )
+            failure = (LoginFailedError if is_refused else ConnectionFailedError)(reason)
         finally:
             parameters.clear()
         raise failure  # not from psycopg's error, which refers to the password

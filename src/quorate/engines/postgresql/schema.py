@@ -13,9 +13,11 @@ from typing import Final
 from quorate.engines.postgresql.connection import (
     Connection,
     ConnectionFailedError,
+    ReadOnlyError,
     ScriptFailedError,
+    StandbyError,
 )
-from quorate.errors import ConfigurationError, PermissionDenied
+from quorate.errors import ConfigurationError, DiskFull, PermissionDenied
 
 FORMAT: Final = 1
 """The version of the requests and answers. Clients refuse a schema that has another."""
@@ -25,6 +27,7 @@ OLDEST_SERVER: Final = 14
 FUNCTIONS: Final = ("encoding", "deletions", "reads", "writes", "upkeep", "batches")
 NO_PRIVILEGE: Final = "42501"
 READ_ONLY: Final = "25006"
+DISK_FULL: Final = "53100"
 DUPLICATES: Final = ("42P07", "42710", "42723")
 """A table, a type or a function of this name exists."""
 LOCK_CLASS: Final = 1903521650
@@ -66,7 +69,7 @@ class Schema:
         """Return the script that calls one of the schema's functions, and `then` a statement."""
         return b"%b%b;%bCOMMIT" % (self._select, function, then and then + b";")
 
-    async def prepare(self, connection: Connection, patience: float) -> None:
+    async def prepare(self, connection: Connection, patience: float, *, needs_writes: bool) -> None:
         """Make sure that a new connection leads to a primary with the store.
 
         Raises ConfigurationError, PermissionDenied, and the errors of a connection.
@@ -74,14 +77,17 @@ class Schema:
         facts = await self._run(
             connection,
             "SELECT concat_ws(' ', current_setting('server_version_num'), pg_backend_pid(), "
-            f"pg_is_in_recovery(), {self._exists})",
+            f"pg_is_in_recovery(), current_setting('transaction_read_only'), {self._exists})",
             patience,
         )
-        version, process, is_standby, exists = facts.split()
+        version, process, is_standby, read_only, exists = facts.split()
         if int(version) // 10_000 < OLDEST_SERVER:
             raise ConfigurationError(f"Quorate needs PostgreSQL {OLDEST_SERVER} or later")
         if is_standby == b"t":
-            raise ConnectionFailedError("the server is a standby")
+            raise StandbyError("the server is a standby")
+        connection.is_read_only = read_only == b"on"
+        if connection.is_read_only and needs_writes:
+            raise ReadOnlyError("the server is read-only")
         connection.is_direct = int(process) == connection.process
         if exists != b"t":
             await self._create(connection)
@@ -156,6 +162,9 @@ class Schema:
                     f"can't create the store in the schema {self._name} ({error}): ask an "
                     f'administrator to run CREATE SCHEMA "{self._name}" AUTHORIZATION your_role'
                 ) from None
+            if error.code in (READ_ONLY, DISK_FULL):
+                kind = DiskFull if error.code == DISK_FULL else PermissionDenied
+                raise kind(f"can't create the store in the schema {self._name}: {error}") from None
             if error.code in DUPLICATES:
                 raise ConfigurationError(
                     f"the schema {self._name} is used by something else ({error}): choose another "

@@ -12,12 +12,14 @@ from quorate.engines.postgresql.connection import (
     Connection,
     ConnectionFailedError,
     LoginFailedError,
+    ReadOnlyError,
     ScriptFailedError,
+    StandbyError,
 )
 from quorate.engines.postgresql.eras import Eras
 from quorate.engines.postgresql.requests import Era, Reply, decode_reply
 from quorate.engines.postgresql.schema import Schema
-from quorate.errors import Unauthenticated, Unavailable
+from quorate.errors import PermissionDenied, Unauthenticated, Unavailable
 from quorate.store.connection import ServerConnection
 
 PATIENCE_SHARE: Final = 0.25
@@ -25,7 +27,7 @@ PATIENCE_SHARE: Final = 0.25
 PATIENCE_SECONDS_MAX: Final = 2.5
 """So that a lease with the default ttl outlasts a silent connection, whatever the timeout."""
 LOGIN_SECONDS: Final = 1.5
-"""How long a first login is tried. A full server refuses it like one with a wrong password."""
+"""How long a first login is tried. A full server's refusal may look like a wrong password."""
 UPKEEP_PAUSE_SECONDS: Final = 10.0
 """For so long after the upkeep has failed, reads go on without it."""
 READ_AS_IT_IS: Final = (
@@ -62,21 +64,30 @@ class Servers:
     async def connect(self) -> Connection:
         """Return a connection to the primary. Raises the errors of `Schema.prepare`.
 
-        It tries each server once. Raises Unauthenticated if no login has ever worked.
+        It tries each server once, and prefers one that takes writes: a read-only one may be a
+        former primary. Raises Unauthenticated if no login has ever worked.
         """
+        self._address.refresh()
         failures: list[ConnectionFailedError] = []
-        first, count = self._preferred, len(self._address)
-        for server in ((first + step) % count for step in range(count)):
+        count, needs_writes = len(self._address), self._address.needs_writes
+        order = [(self._preferred + step) % count for step in range(count)]
+        waiting = [(e, self._address.parameters(e), needs_writes or count > 1) for e in order]
+        while waiting:
+            server, parameters, must_write = waiting.pop(0)
             try:
-                connection = await self._connect_to(server)
+                connection = await self._connect_to(dict(parameters), needs_writes=must_write)
             except ConnectionFailedError as failure:
                 failures.append(failure)
+                if isinstance(failure, ReadOnlyError) and not needs_writes:
+                    waiting.append((server, parameters, False))
                 continue
             self._preferred = server
             self._server_of = {each: at for each, at in self._server_of.items() if each.is_open}
             self._server_of[connection] = server
             return connection
         reason = "; ".join(dict.fromkeys(map(str, failures)))
+        if {type(each) for each in failures} - {StandbyError} == {ReadOnlyError}:
+            raise self.read_only("the URL asks for target_session_attrs=read-write")
         if not self._has_logged_in and any(isinstance(each, LoginFailedError) for each in failures):
             self._refused_since = min(self._refused_since, self._loop.time())
             if self._loop.time() - self._refused_since >= min(LOGIN_SECONDS, self.patience):
@@ -84,11 +95,15 @@ class Servers:
         self.state.lost(reason)
         raise ConnectionFailedError(reason)
 
-    async def _connect_to(self, server: int) -> Connection:
-        connection = await Connection.open(self._address.parameters(server), self.patience)
+    def read_only(self, reason: object) -> PermissionDenied:
+        """Return the error for a call that needs a server which takes writes."""
+        return PermissionDenied(f"{self.shown} is read-only: {reason}")
+
+    async def _connect_to(self, parameters: dict[str, str], *, needs_writes: bool) -> Connection:
+        connection = await Connection.open(parameters, self.patience)
         self._has_logged_in = True
         try:
-            await self._schema.prepare(connection, self.patience)
+            await self._schema.prepare(connection, self.patience, needs_writes=needs_writes)
         except BaseException:
             connection.close()
             raise
@@ -118,6 +133,9 @@ class Servers:
         values = {b"query": query, b"era": era, b"seen": self.eras.seen}
         script = self._schema.call(READ_AS_IT_IS % values)
         found = await connection.run(script, patience)
+        if not found and connection.is_read_only:
+            connection.close()  # the next one shows whether it still is
+            raise self.read_only("after a restart or a restore, the store needs one write")
         return self._note(connection, decode_reply(found), era) if found else None
 
     async def write(

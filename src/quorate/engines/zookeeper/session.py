@@ -157,9 +157,12 @@ class Session:
             except ConnectionLost:
                 pass
             else:
-                if not any(reply.code in _NOT_DONE for reply in replies):
+                if any(reply.code in _NOT_DONE for reply in replies):
+                    connection.abort()
+                elif any(reply.code == Code.THROTTLED for reply in replies):
+                    await self._slow_down(deadline)
+                else:
                     return replies
-                connection.abort()
             if loop.time() + RETRY_SECONDS >= deadline:
                 raise Unavailable(self._explain())
             await asyncio.sleep(RETRY_SECONDS)
@@ -189,10 +192,19 @@ class Session:
                     "the write got no response after it was sent, and may or may not have been "
                     f"applied: read the keys to find out ({self._explain()})"
                 ) from error
+            if reply.code == Code.THROTTLED:
+                await self._slow_down(deadline)
+                continue
             if reply.code not in _NOT_DONE:
                 return reply
             connection.abort()
             await asyncio.sleep(RETRY_SECONDS)
+
+    async def _slow_down(self, deadline: float) -> None:
+        """Pause after a busy server has dropped a request without doing it. Raises Unavailable."""
+        await asyncio.sleep(RETRY_SECONDS)
+        if asyncio.get_running_loop().time() + RETRY_SECONDS >= deadline:
+            raise Unavailable(f"ZooKeeper at {self.server} is overloaded, and throttles requests")
 
     async def connect(self, deadline: float) -> Connection:
         """Return an open connection. Raises Unavailable, LeaseNotFound."""
