@@ -233,7 +233,7 @@ def test_a_large_group_is_stored_with_the_subscriptions_in_use() -> None:
     assert len(host.join("a", protocols=protocols).members) == 2
     assert len(encode_group(host.stored)) < machine.RECORD_BYTES_MAX
     host.fail_over()
-    assert [each.metadata("roundrobin") for each in host.stored.members] == [wide, wide]
+    assert [each.metadata("range") for each in host.stored.members] == [wide, wide]
     assert host.sync("a", a=bytes(400_000)).error == ErrorCode.GROUP_MAX_SIZE_REACHED
     assert host.sync("a", a=bytes(200_000)).error == ErrorCode.NONE
 

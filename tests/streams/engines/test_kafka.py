@@ -230,7 +230,7 @@ def test_a_deletion_that_may_still_arrive_has_an_unknown_outcome(client, monkeyp
 
 
 def test_a_new_group_starts_at_the_offsets_of_kafkas_group(topic, others):
-    topic.create(partitions=1)
+    others.create(topic.name, 1)
     for value in "abc":
         topic.send(value)
     groups = {start: uuid4().hex for start in ("earliest", "latest")}
@@ -248,16 +248,15 @@ def test_a_new_group_starts_at_the_offsets_of_kafkas_group(topic, others):
 
 
 def test_quotas_slow_the_client_down_for_longer_than_its_timeout(tmp_path):
-    settings = {"quota.window.num": 2}
-    with KafkaServers(tmp_path, 1, settings=settings) as kafka:
-        quotas = "producer_byte_rate=100000,consumer_byte_rate=100000"
+    with KafkaServers(tmp_path, 1) as kafka:
+        quotas = "producer_byte_rate=150000,consumer_byte_rate=150000"
         tool = [*java("kafka.admin.ConfigCommand"), "--bootstrap-server", kafka.addresses[0]]
         change = ["--alter", "--add-config", quotas, "--entity-type", "clients", "--entity-default"]
         subprocess.run([*tool, *change], check=True, capture_output=True)
         with Client("memory:", streams=kafka.url, timeout=5) as client:
             topic = client.topic("limited", partitions=1)
             with topic.producer() as producer:
-                for _ in range(2_000):
+                for _ in range(3_000):
                     producer.send(bytes(1_000))
-            assert topic.send(b"last").offset == 2_000
-            assert len(values(topic)) == 2_001
+            assert topic.send(b"last").offset == 3_000
+            assert len(values(topic)) == 3_001

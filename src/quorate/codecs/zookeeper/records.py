@@ -172,7 +172,6 @@ class Code(enum.IntEnum):
     SESSION_MOVED = -118
     NO_WATCHER = -121
     RECONFIG_DISABLED = -123
-    SASL_REQUIRED = -124
     QUOTA_EXCEEDED = -125
     THROTTLED = -127
 

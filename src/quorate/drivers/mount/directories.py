@@ -20,16 +20,8 @@ from quorate.drivers.mount.metadata import Owner, Status, status_of, written_ns
 from quorate.errors import QuorateError
 from quorate.files.client.tree import HIDDEN, Found, found_in
 from quorate.files.entries import Kind, content_of, identity_of, name_in
-from quorate.store.port import Store
-from quorate.store.types import (
-    Event,
-    EventKind,
-    KeyValue,
-    Range,
-    RangeResult,
-    WatchDetail,
-    WatchRequest,
-)
+from quorate.store import KeyValue, Range, Store
+from quorate.store.types import Event, EventKind, RangeResult, WatchDetail, WatchRequest
 
 COUNTED_MAX: Final = 10_000
 """A directory with more names has one link, which tells programs that the number is unknown."""
@@ -208,8 +200,7 @@ class Directories:
         before = {}
         with suppress(QuorateError):  # without the history, an edit counts as a replacement too
             earlier = Range(written[0].key, written[-1].key + b"\0", revision=since)
-            found = (await self._store.range(earlier)).items
-            before = {each.key: each for each in found}
+            before = {each.key: each for each in (await self._store.range(earlier)).items}
         for each in written:
             if each.key not in before or _may_be_renamed(before[each.key], each):
                 summary.touch(each.mod_revision)

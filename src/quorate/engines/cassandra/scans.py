@@ -106,13 +106,9 @@ class Scans:
         statement = self.prepared[which].bind((cursor.name, cursor.buckets))
         statement.consistency_level = cursor.level
         statement.fetch_size = rows
+        tries, position = 1 if cursor.rows > 1 else TRIES, cursor.position
         # A position is a partition and a row, so it fits both statements.
-        return await self.session.execute(
-            call,
-            statement,
-            scan_tries=1 if cursor.rows > 1 else TRIES,
-            paging_state=cursor.position,
-        )
+        return await self.session.execute(call, statement, scan_tries=tries, paging_state=position)
 
     async def has_entries(self, name: bytes, buckets: Sequence[int]) -> bool:
         """Return whether some buckets of a map have an entry with a value, or may have one."""

@@ -257,9 +257,8 @@ class Session:
                 failed_reads += isinstance(error, cassandra.ReadFailure)
                 if 0 < scan_tries <= failed_reads:
                     raise ReadTooLarge(
-                        f"{self.url} aborted a scan, as it does when a map has more tombstones "
-                        "than tombstone_failure_threshold: compact the table, raise that setting, "
-                        "or drop the map if it is a plain one"
+                        f"{self.url} aborted a scan, as it does above tombstone_failure_threshold: "
+                        "compact the table, raise that setting, or drop the map if it is plain"
                     )
                 if isinstance(error, cassandra.OperationTimedOut):
                     self._avoid(error.last_host)

@@ -256,7 +256,7 @@ class Endpoints:
             response_deserializer=rpc.response.FromString,
         )
         metadata = () if method == _LOG_IN else await self._metadata()
-        answer = await call(request, timeout=seconds, metadata=metadata)
+        answer: Any = await call(request, timeout=seconds, metadata=metadata)
         self.connection.made(self._addresses[self._current])
         self.revision = max(self.revision, answer.header.revision)
         return answer

@@ -26,7 +26,6 @@ from quorate.errors import (
     InvalidRequest,
     PermissionDenied,
     QuorateError,
-    QuotaExceeded,
     Refused,
     Unauthenticated,
 )
@@ -53,7 +52,6 @@ REFUSALS: Final[dict[int | None, tuple[type[QuorateError], str]]] = {
     121: (Refused, "has a validator that refused the entry"),
     371: (PermissionDenied, "blocks writes"),
     8000: (Refused, "refused the request"),  # Atlas, for its quotas and its roles
-    12501: (QuotaExceeded, "is over its quota"),
     14031: (DiskFull, "has no space"),
 }
 

@@ -6,13 +6,14 @@ import errno
 import os
 import shutil
 import stat
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from quorate.engines.objects.address import FilesAddress
-from quorate.engines.objects.port import ObjectStore, directories_of
+from quorate.engines.objects.port import ObjectStore, directories_of, walk
 from quorate.engines.objects.threads import Threads
 from quorate.errors import (
     ConfigurationError,
@@ -69,7 +70,7 @@ class DirectoryObjects(ObjectStore):
 
     def names(self, directory: str) -> AsyncIterator[list[str]]:
         """Iterate over the names of all files below a directory."""
-        return self._threads.pages(self._walk(directory))
+        return walk(directory, partial(self._threads.run, self._list))
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete files, and their directories if they are empty now."""
@@ -127,16 +128,11 @@ class DirectoryObjects(ObjectStore):
         hand_over(directory)
         syncs.sync_path(directory.parent)
 
-    def _walk(self, directory: str) -> Iterator[str]:
+    def _list(self, directory: str) -> dict[str, bool]:
         self._need_root()
-        waiting = [directory]
-        while waiting:
-            above = waiting.pop()
-            with suppress(FileNotFoundError):
-                with os.scandir(self._root / above) as entries:
-                    found = [(f"{above}/{each.name}", each.is_dir()) for each in entries]
-                waiting += [name for name, is_directory in found if is_directory]
-                yield from (name for name, is_directory in found if not is_directory)
+        with suppress(FileNotFoundError), os.scandir(self._root / directory) as entries:
+            return {each.name: each.is_dir() for each in entries}
+        return {}
 
     def _need_root(self) -> None:
         if not self._root.is_dir():

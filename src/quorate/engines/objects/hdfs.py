@@ -7,15 +7,15 @@ import io
 import os
 import re
 import secrets
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import ClassVar, Final, TypeVar
+from typing import ClassVar, Final
 
 from hdfs_native import Client, FileWriter, WriteOptions
 
 from quorate.engines.objects.address import FilesAddress
-from quorate.engines.objects.port import ObjectStore, directories_of
+from quorate.engines.objects.port import ObjectStore, directories_of, walk
 from quorate.engines.objects.threads import Threads
 from quorate.errors import (
     ConfigurationError,
@@ -31,19 +31,8 @@ BLOCK_STEP: Final = 1024 * 1024
 """The smallest block that a name node allows by default."""
 PIPELINES: Final = 16
 """So often a write asks for all its copies, and then as often for one fewer."""
-REFUSALS: Final[dict[str, type[QuorateError]]] = {
-    "AccessControlException": PermissionDenied,
-    "SafeModeException": PermissionDenied,
-    "DSQuotaExceededException": QuotaExceeded,
-    "NSQuotaExceededException": QuotaExceeded,
-    "QuotaByStorageTypeExceededException": QuotaExceeded,
-    "MaxDirectoryItemsExceededException": QuotaExceeded,
-}
-"""By the class of the name node's exception."""
 _FROM_NAME_NODE: Final = re.compile(r'RPCError\("[\w.$]*?(\w+)", "(.*?)(?:\\n\\tat |"\)$)')
 """The library has no type for these errors. It gives their class and message only as text."""
-
-Result = TypeVar("Result")
 
 
 class HdfsObjects(ObjectStore):
@@ -59,7 +48,6 @@ class HdfsObjects(ObjectStore):
         self._address = address
         self._threads = Threads(address.url, timeout, self._error)
         self._client: Client | None = None
-        self._fits_blocks = True
 
     @property
     def url(self) -> str:
@@ -68,7 +56,7 @@ class HdfsObjects(ObjectStore):
 
     async def put(self, name: str, data: bytes) -> None:
         """Write a file. It gets its name once the data nodes have all of it."""
-        await self._run(self._write, self._path(name), data)
+        await self._threads.patiently(self._write, self._path(name), data)
 
     def _write(self, path: str, data: bytes) -> None:
         """Write a file, again and again until the name node picks data nodes that are all up.
@@ -89,7 +77,8 @@ class HdfsObjects(ObjectStore):
                 file.close()
                 if copies:
                     client.set_replication(temporary, copies)
-                return client.rename(temporary, path, overwrite=True)
+                client.rename(temporary, path, overwrite=True)
+                break
             except (OSError, RuntimeError) as error:
                 if attempt == PIPELINES:
                     copies = client.get_file_info(temporary).replication
@@ -97,18 +86,16 @@ class HdfsObjects(ObjectStore):
                     client.delete(temporary)
                 if attempt == 2 * PIPELINES or _FROM_NAME_NODE.search(str(error)):
                     raise
-        raise AssertionError("the last attempt returns or raises")
 
     def _create(self, path: str, size: int, copies: int | None) -> FileWriter:
         # An open file counts against a quota with a whole block for each copy: 128 MiB by default.
-        block = (size // BLOCK_STEP + 1) * BLOCK_STEP if self._fits_blocks else None
+        block = (size // BLOCK_STEP + 1) * BLOCK_STEP
         try:
             return self._connected().create(path, WriteOptions(block, copies))
         except RuntimeError as error:
-            if block is None or "dfs.namenode.fs-limits.min-block-size" not in str(error):
+            if "dfs.namenode.fs-limits.min-block-size" not in str(error):
                 raise
-        self._fits_blocks = False
-        return self._create(path, size, copies)
+            return self._connected().create(path, WriteOptions(None, copies))
 
     async def get(self, name: str, start: int, end: int) -> bytes | None:
         """Return some bytes of a file, or None if it does not exist."""
@@ -119,7 +106,7 @@ class HdfsObjects(ObjectStore):
                 return file.read_range(start, count) if count > 0 else b""
             return None
 
-        return await self._run(read)
+        return await self._threads.patiently(read)
 
     async def size(self, name: str) -> int | None:
         """Return the number of bytes of a file, or None if it does not exist."""
@@ -129,25 +116,20 @@ class HdfsObjects(ObjectStore):
                 return self._connected().get_file_info(self._path(name)).length
             return None
 
-        return await self._run(look)
+        return await self._threads.patiently(look)
 
-    async def names(self, directory: str) -> AsyncIterator[list[str]]:
+    def names(self, directory: str) -> AsyncIterator[list[str]]:
         """Iterate over the names of all files below a directory."""
 
         def read(above: str) -> dict[str, bool]:
             found = {}
             with suppress(FileNotFoundError):
                 for each in self._connected().list_status(self._path(above)):
-                    found[f"{above}/{each.path.rpartition('/')[2]}"] = each.isdir
+                    found[each.path.rpartition("/")[2]] = each.isdir
                     self._threads.moved()
             return found
 
-        waiting = [directory]
-        while waiting:
-            found = await self._run(read, waiting.pop())
-            waiting += [name for name, is_directory in found.items() if is_directory]
-            if files := [name for name, is_directory in found.items() if not is_directory]:
-                yield files
+        return walk(directory, partial(self._threads.patiently, read))
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete files, and their directories if they are empty now."""
@@ -162,7 +144,7 @@ class HdfsObjects(ObjectStore):
 
         for start in range(0, len(names), AT_ONCE):
             some = names[start : start + AT_ONCE]
-            await asyncio.gather(*(self._run(remove, name) for name in some))
+            await asyncio.gather(*(self._threads.patiently(remove, name) for name in some))
         for directory in directories_of(names):
             await self._threads.run(remove_if_empty, directory)
 
@@ -173,10 +155,6 @@ class HdfsObjects(ObjectStore):
         """End the threads, and the connections with the library's client."""
         await self._threads.close()
         self._client = None
-
-    async def _run(self, call: Callable[..., Result], *arguments: object) -> Result:
-        request = partial(self._threads.transfer, partial(call, *arguments))
-        return await self._threads.patiently(request)
 
     def _path(self, name: str) -> str:
         return f"{self._address.path}/{name}"
@@ -202,8 +180,9 @@ class HdfsObjects(ObjectStore):
     def _error(self, error: Exception) -> QuorateError:
         found = _FROM_NAME_NODE.search(str(error))
         name, reason = found.groups() if found else ("", str(error).partition("\n")[0])
-        kind = PermissionDenied if isinstance(error, PermissionError) else REFUSALS.get(name)
         # A name node that starts is in safe mode too, and only its message says that this ends.
-        if kind is None or "will be turned off automatically" in reason:
-            return Unavailable(f"a request to {self.url} failed: {reason[:300]}")
-        return kind(f"{self.url} refused a request: {reason[:400]}")
+        is_read_only = name == "SafeModeException" and "turned off automatically" not in reason
+        if is_read_only or name == "AccessControlException" or isinstance(error, PermissionError):
+            return PermissionDenied(f"{self.url} refused a request: {reason[:400]}")
+        kind = QuotaExceeded if name.endswith("ExceededException") else Unavailable
+        return kind(f"a request to {self.url} failed: {reason[:400]}")

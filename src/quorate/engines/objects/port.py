@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import PurePosixPath
 from typing import Protocol
 
@@ -39,6 +39,19 @@ class ObjectStore(Protocol):
 
     async def close(self) -> None:
         """Close the connections."""
+
+
+async def walk(
+    top: str, read: Callable[[str], Awaitable[dict[str, bool]]]
+) -> AsyncIterator[list[str]]:
+    """Iterate over the files below a directory. `read` says which names in one are directories."""
+    waiting = [top]
+    while waiting:
+        above = waiting.pop()
+        found = await read(above)
+        waiting += [f"{above}/{name}" for name in found if found[name]]
+        if files := [f"{above}/{name}" for name in found if not found[name]]:
+            yield files
 
 
 def directories_of(names: Sequence[str]) -> list[str]:

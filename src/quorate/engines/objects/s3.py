@@ -10,7 +10,7 @@ import base64
 import hashlib
 import io
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -40,7 +40,6 @@ STUCK_SECONDS: Final = 60.0
 BAD_LOGIN: Final = ("InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken")
 OVER_QUOTA: Final = ("QuotaExceeded", "XMinioAdminBucketQuotaExceeded")
 """AWS has no quotas. These are the codes of Ceph and MinIO."""
-PASSING_STATUS: Final = (408, 409, 429, 499)
 PASSING: Final = (
     *("400", "BadDigest", "IncompleteBody", "RequestTimeout", "XAmzContentSHA256Mismatch"),
     *("SlowDown", "RequestLimitExceeded"),
@@ -100,37 +99,27 @@ class S3Objects(ObjectStore):
             except exceptions.ClientError as error:
                 if _code(error) != "InvalidRequest" or "ContentMD5" in named:
                     raise
-                self._needs_md5 = True  # a bucket that locks new objects demands a checksum
-                return write()
+                self._needs_md5 = True  # the bucket locks new objects, so the next try has one
+                raise Unavailable(f"{self.url} demands a checksum") from None
             self._threads.moved()
             if self._encryption and not answer.get("ServerSideEncryption"):
                 raise ConfigurationError(f"{self.url} ignores the option sse, and encrypts nothing")
-            return None
 
-        await self._patiently(lambda: self._threads.transfer(write, len(data)))
+        await self._patiently(write, sent=len(data))
 
     async def get(self, name: str, start: int, end: int) -> bytes | None:
         """Return some bytes of an object, or None if it does not exist."""
 
         def read() -> bytes | None:
-            attempts_left = ATTEMPTS
-            while True:
-                attempts_left -= 1
-                try:
-                    found = self._s3().get_object(
-                        **self._at(name), Range=f"bytes={start}-{end - 1}"
-                    )
-                    return b"".join(self._received(found["Body"]))
-                except exceptions.ClientError as error:
-                    if _code(error) not in ("NoSuchKey", "InvalidRange"):
-                        raise
-                    return None if _code(error) == "NoSuchKey" else b""
-                except (exceptions.ResponseStreamingError, exceptions.IncompleteReadError):
-                    # The library repeats a request only until its answer begins.
-                    if not attempts_left:
-                        raise
+            try:
+                found = self._s3().get_object(**self._at(name), Range=f"bytes={start}-{end - 1}")
+            except exceptions.ClientError as error:
+                if _code(error) not in ("NoSuchKey", "InvalidRange"):
+                    raise
+                return None if _code(error) == "NoSuchKey" else b""
+            return b"".join(self._received(found["Body"]))
 
-        return await self._patiently(lambda: self._threads.transfer(read))
+        return await self._patiently(read)
 
     async def size(self, name: str) -> int | None:
         """Return the number of bytes of an object, or None if it does not exist."""
@@ -143,24 +132,22 @@ class S3Objects(ObjectStore):
                     raise
                 return None
 
-        return await self._patiently(lambda: self._threads.transfer(look))
+        return await self._patiently(look)
 
     async def names(self, directory: str) -> AsyncIterator[list[str]]:
         """Iterate over the names of all objects below a directory."""
 
         def read_page(position: dict[str, str]) -> Any:
-            prefix = f"{self._prefix}{directory}/"
-            return self._s3().list_objects_v2(Bucket=self._bucket, Prefix=prefix, **position)
+            return self._s3().list_objects_v2(Bucket=self._bucket, **position)
 
-        position: dict[str, str] = {}
+        position = {"Prefix": f"{self._prefix}{directory}/"}
         while True:
-            read = partial(read_page, position)
-            page = await self._patiently(partial(self._threads.transfer, read))
+            page = await self._patiently(partial(read_page, position))
             if found := page.get("Contents"):
                 yield [each["Key"].removeprefix(self._prefix) for each in found]
             if not page.get("IsTruncated"):
                 return
-            position = {"ContinuationToken": page["NextContinuationToken"]}
+            position = position | {"ContinuationToken": page["NextContinuationToken"]}
 
     async def delete(self, names: Sequence[str]) -> None:
         """Delete objects. In a bucket with versions, their bytes stay as old versions."""
@@ -174,7 +161,7 @@ class S3Objects(ObjectStore):
 
         for start in range(0, len(names), DELETED_AT_ONCE):
             some = [self._prefix + name for name in names[start : start + DELETED_AT_ONCE]]
-            await self._patiently(partial(self._threads.run, remove, some))
+            await self._patiently(partial(remove, some))
 
     async def space(self) -> None:
         """Return None: a bucket has no size."""
@@ -185,9 +172,9 @@ class S3Objects(ObjectStore):
         if self._client is not None:
             self._client.close()
 
-    async def _patiently(self, request: Callable[[], Awaitable[Result]]) -> Result:
+    async def _patiently(self, call: Callable[[], Result], sent: int = 0) -> Result:
         try:
-            return await self._threads.patiently(request)
+            return await self._threads.patiently(call, sent=sent)
         except Unavailable:
             if self._client is not None:
                 self._client.close()  # a NAT may have forgotten its idle connections, too
@@ -260,7 +247,7 @@ class S3Objects(ObjectStore):
         is_about_key = code.lower().startswith("kms") and status < 500 and "Throttl" not in code
         if self._encryption and (is_about_key or code in ("NotImplemented", "InvalidArgument")):
             return ConfigurationError(f"{self.url} can't encrypt as the option sse asks ({code})")
-        may_pass = status in PASSING_STATUS or code in PASSING or "Throttl" in code
+        may_pass = status in (408, 409, 429, 499) or code in PASSING or "Throttl" in code
         is_final = 300 <= status < 500 and not may_pass
         kind = DiskFull if status == 507 else Refused if is_final else Unavailable
         return kind(f"{self.url} answered {operation} with {code}")

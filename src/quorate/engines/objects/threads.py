@@ -9,11 +9,11 @@ import asyncio
 import random
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from itertools import islice
 from queue import SimpleQueue
+from types import SimpleNamespace
 from typing import Any, Final, TypeVar
 
 from quorate.errors import CLIENT_CLOSED, QuorateError, Unavailable
@@ -23,7 +23,6 @@ THREADS: Final = 32
 """How many requests a client has on their way to its object store."""
 SLOW_BYTES_PER_SECOND: Final = 500_000
 BUFFERED_SECONDS_MAX: Final = 50.0
-PAGE: Final = 1_000
 CLOSE_SECONDS: Final = 2.0
 FIRST_PAUSE_SECONDS: Final = 0.1
 LAST_PAUSE_SECONDS: Final = 2.0
@@ -65,67 +64,58 @@ class Threads:
         except TimeoutError:
             raise self._silence() from None
 
-    async def transfer(self, call: Callable[[], Result], sent: int = 0) -> Result:
-        """Like `run`, but the timeout only counts while no call has `moved` any bytes.
+    async def patiently(self, call: Callable[..., Result], *given: object, sent: int = 0) -> Result:
+        """Like `run`, but repeat a call for as long as the timeout if it fails or is throttled."""
+        until, pauses = float("inf"), backoffs(FIRST_PAUSE_SECONDS, LAST_PAUSE_SECONDS)
+        while True:
+            try:
+                return await self._transfer(partial(call, *given), sent)
+            except TimeoutError:
+                raise self._silence() from None
+            except Unavailable:
+                until, pause = min(until, time.monotonic() + self._timeout), next(pauses)
+                if time.monotonic() + pause >= until or self.is_closed:
+                    raise
+            await asyncio.sleep(random.uniform(pause / 2, pause))  # noqa: S311  no secret
+
+    async def _transfer(self, call: Callable[[], Result], sent: int) -> Result:
+        """Return the result of a call. The timeout only counts while no call has `moved` any bytes.
 
         Calls share a link, which may be slow. Buffers on the way hide the progress of the bytes
         that are `sent`, so these add some time. A call that stalls is started again. Its first try
         goes on, since the place may only be slow, and each has to end by itself if it is stuck.
         """
-        try:
-            await self._turn()
-        except TimeoutError:
-            raise self._silence() from None
-        begun = active_at = time.monotonic()
-
-        def note_activity() -> None:
-            nonlocal active_at
-            active_at = time.monotonic()
 
         def tracked() -> Result:
-            self._own.note_activity = note_activity
+            self._own.progress = progress
             return call()
 
-        tries, patience = [self._start(tracked)], self._timeout / (TRIES_AT_ONCE + 1)
+        await self._turn()
+        begun, patience = time.monotonic(), self._timeout / (TRIES_AT_ONCE + 1)
+        progress = SimpleNamespace(at=begun)
+        tries = [self._start(tracked)]
         self._sent += sent
         try:
-            while True:
-                done, _ = await asyncio.wait(
-                    tries, timeout=patience / 2, return_when=asyncio.FIRST_COMPLETED
-                )
-                if done:
-                    return min(done, key=lambda each: each.exception() is not None).result()
+            while not (done := [each for each in tries if each.done()]):
                 now = time.monotonic()
                 buffered = min(self._sent / SLOW_BYTES_PER_SECOND, BUFFERED_SECONDS_MAX)
                 if now >= max(begun, self._moved_at + buffered) + self._timeout:
-                    raise self._silence()
-                has_stalled = now >= active_at + buffered + patience
+                    raise TimeoutError
+                has_stalled = now >= progress.at + buffered + patience
                 if has_stalled and len(tries) < TRIES_AT_ONCE and not self._free.locked():
                     await self._free.acquire()
-                    note_activity()
+                    progress.at = now
                     tries.append(self._start(tracked))
+                await asyncio.wait(tries, timeout=patience / 2, return_when=asyncio.FIRST_COMPLETED)
+            return min(done, key=lambda each: each.exception() is not None).result()
         finally:
             self._sent -= sent
             for each in tries:
                 each.cancel()
 
     def moved(self) -> None:
-        """Note that the `transfer` of this thread has sent or received bytes."""
-        self._moved_at = time.monotonic()
-        self._own.note_activity()
-
-    async def patiently(self, request: Callable[[], Awaitable[Result]]) -> Result:
-        """Repeat a request for as long as the timeout, while the place is away or throttles."""
-        until = time.monotonic() + self._timeout
-        pauses = backoffs(FIRST_PAUSE_SECONDS, LAST_PAUSE_SECONDS)
-        while True:
-            pause = next(pauses)
-            try:
-                return await request()
-            except Unavailable:
-                if time.monotonic() + pause >= until or self.is_closed:
-                    raise
-            await asyncio.sleep(random.uniform(pause / 2, pause))  # noqa: S311  no secret
+        """Note that the call which this thread runs `patiently` has sent or received bytes."""
+        self._moved_at = self._own.progress.at = time.monotonic()
 
     def _silence(self) -> Unavailable:
         return Unavailable(f"{self._url} did not answer within {self._timeout:g} s")
@@ -183,13 +173,6 @@ class Threads:
             done.set_result(result)
         else:
             done.set_exception(failure)
-
-    async def pages(self, names: Iterator[str]) -> AsyncIterator[list[str]]:
-        """Iterate over what a blocking iterator gives, some at a time."""
-        is_full = True
-        while is_full and (page := await self.run(lambda: list(islice(names, PAGE)))):
-            is_full = len(page) == PAGE
-            yield page
 
     async def close(self) -> None:
         """End the threads. One that hangs ends after the return."""

@@ -331,7 +331,7 @@ class Writes(Batcher):
             if error.code == DISK_FULL:
                 raise DiskFull(f"{self._servers.shown} has no space left: {error}") from None
             if error.code == READ_ONLY and connection.is_read_only and not was_in_doubt:
-                raise self._servers.read_only(error) from None
+                raise PermissionDenied(f"{self._servers.shown} is read-only: {error}") from None
             raise
         if reply.status == "new session":
             self._doubt(may_have_run=was_in_doubt)

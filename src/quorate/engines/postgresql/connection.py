@@ -37,10 +37,6 @@ class LoginFailedError(ConnectionFailedError):
     """The server did not let the client in."""
 
 
-class StandbyError(ConnectionFailedError):
-    """The server follows another one."""
-
-
 class ReadOnlyError(ConnectionFailedError):
     """The server is no standby, but its transactions are read-only."""
 

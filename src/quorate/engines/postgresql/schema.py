@@ -15,7 +15,6 @@ from quorate.engines.postgresql.connection import (
     ConnectionFailedError,
     ReadOnlyError,
     ScriptFailedError,
-    StandbyError,
 )
 from quorate.errors import ConfigurationError, DiskFull, PermissionDenied
 
@@ -84,7 +83,7 @@ class Schema:
         if int(version) // 10_000 < OLDEST_SERVER:
             raise ConfigurationError(f"Quorate needs PostgreSQL {OLDEST_SERVER} or later")
         if is_standby == b"t":
-            raise StandbyError("the server is a standby")
+            raise ConnectionFailedError("the server is a standby")
         connection.is_read_only = read_only == b"on"
         if connection.is_read_only and needs_writes:
             raise ReadOnlyError("the server is read-only")
@@ -162,8 +161,7 @@ class Schema:
                     f"can't create the store in the schema {self._name} ({error}): ask an "
                     f'administrator to run CREATE SCHEMA "{self._name}" AUTHORIZATION your_role'
                 ) from None
-            if error.code in (READ_ONLY, DISK_FULL):
-                kind = DiskFull if error.code == DISK_FULL else PermissionDenied
+            if kind := {READ_ONLY: PermissionDenied, DISK_FULL: DiskFull}.get(error.code):
                 raise kind(f"can't create the store in the schema {self._name}: {error}") from None
             if error.code in DUPLICATES:
                 raise ConfigurationError(

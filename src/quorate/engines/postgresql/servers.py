@@ -14,7 +14,6 @@ from quorate.engines.postgresql.connection import (
     LoginFailedError,
     ReadOnlyError,
     ScriptFailedError,
-    StandbyError,
 )
 from quorate.engines.postgresql.eras import Eras
 from quorate.engines.postgresql.requests import Era, Reply, decode_reply
@@ -86,18 +85,14 @@ class Servers:
             self._server_of[connection] = server
             return connection
         reason = "; ".join(dict.fromkeys(map(str, failures)))
-        if {type(each) for each in failures} - {StandbyError} == {ReadOnlyError}:
-            raise self.read_only("the URL asks for target_session_attrs=read-write")
+        if all(isinstance(each, ReadOnlyError) for each in failures):
+            raise PermissionDenied(f"{self.shown} is read-only, and its URL asks for read-write")
         if not self._has_logged_in and any(isinstance(each, LoginFailedError) for each in failures):
             self._refused_since = min(self._refused_since, self._loop.time())
             if self._loop.time() - self._refused_since >= min(LOGIN_SECONDS, self.patience):
                 raise Unauthenticated(f"can't log in to {self.shown}: {reason}")
         self.state.lost(reason)
         raise ConnectionFailedError(reason)
-
-    def read_only(self, reason: object) -> PermissionDenied:
-        """Return the error for a call that needs a server which takes writes."""
-        return PermissionDenied(f"{self.shown} is read-only: {reason}")
 
     async def _connect_to(self, parameters: dict[str, str], *, needs_writes: bool) -> Connection:
         connection = await Connection.open(parameters, self.patience)
@@ -135,7 +130,7 @@ class Servers:
         found = await connection.run(script, patience)
         if not found and connection.is_read_only:
             connection.close()  # the next one shows whether it still is
-            raise self.read_only("after a restart or a restore, the store needs one write")
+            raise PermissionDenied(f"{self.shown} is read-only, and needs a write after a restart")
         return self._note(connection, decode_reply(found), era) if found else None
 
     async def write(

@@ -204,7 +204,6 @@ _BY_CODE: Final[dict[int, tuple[type[QuorateError], str]]] = {
     Code.NO_AUTH: (Unauthenticated, "the znodes' ACL does not allow it"),
     Code.AUTHENTICATION_FAILED: (Unauthenticated, "the user or the password is wrong"),
     Code.INVALID_ACL: (Unauthenticated, "this user cannot own the nodes that it creates"),
-    Code.SASL_REQUIRED: (Unauthenticated, "the server demands another kind of login"),
     Code.QUOTA_EXCEEDED: (QuotaExceeded, "a ZooKeeper quota is exceeded"),
     Code.BAD_ARGUMENTS: (InvalidRequest, "the path is invalid"),
     Code.MARSHALLING: (LimitExceeded, "it could not read the request: is it too large?"),

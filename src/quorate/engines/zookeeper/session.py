@@ -159,9 +159,7 @@ class Session:
             else:
                 if any(reply.code in _NOT_DONE for reply in replies):
                     connection.abort()
-                elif any(reply.code == Code.THROTTLED for reply in replies):
-                    await self._slow_down(deadline)
-                else:
+                elif not _is_throttled(replies, deadline):
                     return replies
             if loop.time() + RETRY_SECONDS >= deadline:
                 raise Unavailable(self._explain())
@@ -192,19 +190,11 @@ class Session:
                     "the write got no response after it was sent, and may or may not have been "
                     f"applied: read the keys to find out ({self._explain()})"
                 ) from error
-            if reply.code == Code.THROTTLED:
-                await self._slow_down(deadline)
-                continue
-            if reply.code not in _NOT_DONE:
+            if reply.code in _NOT_DONE:
+                connection.abort()
+            elif not _is_throttled([reply], deadline):
                 return reply
-            connection.abort()
             await asyncio.sleep(RETRY_SECONDS)
-
-    async def _slow_down(self, deadline: float) -> None:
-        """Pause after a busy server has dropped a request without doing it. Raises Unavailable."""
-        await asyncio.sleep(RETRY_SECONDS)
-        if asyncio.get_running_loop().time() + RETRY_SECONDS >= deadline:
-            raise Unavailable(f"ZooKeeper at {self.server} is overloaded, and throttles requests")
 
     async def connect(self, deadline: float) -> Connection:
         """Return an open connection. Raises Unavailable, LeaseNotFound."""
@@ -343,6 +333,14 @@ class RenewingSession(Session):
         except TimeoutError:
             return False
         return True
+
+
+def _is_throttled(replies: Sequence[Reply], deadline: float) -> bool:
+    """Return whether a busy server has dropped a request undone. Raises Unavailable at the end."""
+    is_throttled = any(reply.code == Code.THROTTLED for reply in replies)
+    if is_throttled and asyncio.get_running_loop().time() + 2 * RETRY_SECONDS >= deadline:
+        raise Unavailable("ZooKeeper is overloaded, and has throttled the request each time")
+    return is_throttled
 
 
 async def _ping_or_abort(connection: Connection, seconds: float) -> None:

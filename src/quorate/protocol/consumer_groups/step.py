@@ -34,9 +34,8 @@ class Member(msgspec.Struct, frozen=True):
     assignment: bytes = b""
 
     def metadata(self, protocol: str) -> bytes:
-        """Return its subscription for an assignor, or the one that `only_for` has left."""
-        own = dict(self.protocols)
-        return (own[protocol] or max(own.values(), key=len)) if protocol in own else b""
+        """Return its subscription for an assignor."""
+        return dict(self.protocols).get(protocol, b"")
 
     def only_for(self, protocol: str) -> Member:
         """Return it with one subscription. It brings the others when it joins again."""

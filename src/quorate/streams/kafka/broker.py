@@ -6,6 +6,7 @@ recognizes a transaction's batch by its producer.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
@@ -44,6 +45,8 @@ LATEST: Final = -1
 ALL_COPIES: Final = -1
 SHARED_WAIT_MS: Final = 100
 """How long a fetch waits if its partitions have several leaders: it needs the answers of all."""
+THROTTLED_FETCHES: Final = 30
+"""A fetch over the quota comes back empty, and for ever if one batch exceeds the quota's window."""
 
 
 class KafkaBroker(Broker):
@@ -144,17 +147,21 @@ class KafkaBroker(Broker):
         committed: bool = True,
     ) -> Sequence[Fetched]:
         """Ask the leaders."""
-        wait = min(wait, WAIT_SECONDS_MAX)
+        wait, now = min(wait, WAIT_SECONDS_MAX), asyncio.get_running_loop().time
         ids = {each.partition.topic: each.partition.topic_id for each in reads}
 
         async def ask(broker: int, wanted: ByTopic, deadline: float) -> ByTopic:
             is_alone = sum(len(partitions) for _, partitions in wanted) == len(reads)
             wait_ms = int(1000 * wait) if is_alone else min(int(1000 * wait), SHARED_WAIT_MS)
             request = Fetch(wait_ms, min_bytes, max_bytes, int(committed), wanted, ids)
-            response = await self._connections.ask(broker, request, deadline)
-            if response.error_code:
-                raise RetryError(codes.text_of(response.error_code))
-            return request.topics_of(response)
+            seconds = deadline - now()
+            for _ in range(THROTTLED_FETCHES):
+                response = await self._connections.ask(broker, request, now() + seconds)
+                if response.error_code:
+                    raise RetryError(codes.text_of(response.error_code))
+                if response.topics or not response.throttle_time_ms:
+                    return request.topics_of(response)
+            raise RetryError("the quota consumer_byte_rate is too low for the next batch")
 
         fields = {each.partition: (each.offset, each.max_bytes) for each in reads}
         # In its fetches, a new leader may tell an end before messages that were acknowledged. A

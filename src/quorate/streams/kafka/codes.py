@@ -12,8 +12,7 @@ from quorate.streams.commands import Code
 NO_TOPIC: Final = 3
 BAD_NAME: Final = 17
 TOPIC_DENIED: Final = 29
-GROUP_DENIED: Final = 30
-DENIED: Final = (TOPIC_DENIED, GROUP_DENIED, 31)
+DENIED: Final = (TOPIC_DENIED, 30, 31)
 EXISTS: Final = 36
 BAD_PARTITIONS: Final = 37
 TOO_FEW_BROKERS: Final = 38

@@ -16,7 +16,7 @@ from quorate.runtime.concurrency.backoff import backoffs
 from quorate.runtime.concurrency.tasks import shielded
 from quorate.streams.kafka import codes
 from quorate.streams.kafka.address import KafkaAddress
-from quorate.streams.kafka.requests import Fetch, Metadata, TopicState
+from quorate.streams.kafka.requests import Metadata, TopicState
 from quorate.streams.requests import WAIT_SECONDS_MAX
 
 Host: TypeAlias = tuple[str, int]
@@ -39,11 +39,6 @@ class RetryError(Exception):
     def __init__(self, reason: str, *, was_sent: bool = False) -> None:
         super().__init__(reason)
         self.was_sent = was_sent
-
-
-def _pause_in(response: Any) -> float:
-    """Return for how many seconds a broker throttles the client after this response."""
-    return float(getattr(response, "throttle_time_ms", 0)) / 1000
 
 
 class Connections:
@@ -95,18 +90,11 @@ class Connections:
         loop = asyncio.get_running_loop()
         seconds = deadline - loop.time()
         seconds = min(seconds, self.patience) if broker is None else seconds
-        while True:
-            # A broker that throttles is alive, so its pause does not count against the deadline.
+        # A broker that throttles is alive, so its pause does not count against the deadline.
+        if (until := self._pauses.get((host, type(request)), 0.0)) > loop.time():
             with suppress(TimeoutError):
-                if (until := self._pauses.get((host, type(request)), 0.0)) > loop.time():
-                    async with asyncio.timeout_at(until):
-                        await self._closed.wait()
-            response = await self._exchange(host, request, seconds)
-            # Other requests are carried out in spite of a quota. A fetch comes back empty.
-            if not (isinstance(request, Fetch) and _pause_in(response) and not response.topics):
-                return response
-
-    async def _exchange(self, host: Host, request: Any, seconds: float) -> Any:
+                async with asyncio.timeout_at(until):
+                    await self._closed.wait()
         connection = None
         try:
             async with asyncio.timeout(seconds):
@@ -125,9 +113,9 @@ class Connections:
             self._avoid(host)
             reason = f"{host[0]}:{host[1]}: {str(error) or type(error).__name__}"
             raise RetryError(reason, was_sent=connection is not None) from error
-        if pause := _pause_in(response):
+        if pause := getattr(response, "throttle_time_ms", 0) / 1000:
             # The broker reads nothing from this connection meanwhile.
-            loop, kind = asyncio.get_running_loop(), (host, type(request))
+            kind = host, type(request)
             self._pauses[kind] = max(self._pauses.get(kind, 0.0), loop.time() + pause)
             loop.call_later(pause, self._give_back, host, connection)
         else:
