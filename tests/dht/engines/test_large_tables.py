@@ -11,7 +11,7 @@ from tests.dht.engines.places import need
 from tests.dht.engines.test_setup import name_in
 from tests.engines.cassandra_servers import CassandraServers
 
-from quorate import Client, MapWrites, Unavailable
+from quorate import Client, MapWrites, Refused
 from quorate.dht.keys import VALUE_BYTES_MAX
 from quorate.engines.cassandra import schema
 from quorate.engines.cassandra.scans import PAGE_BYTES
@@ -74,7 +74,7 @@ def test_too_many_tombstones_in_a_row_end_a_listing_and_a_scan(servers: Cassandr
     bury(servers, url, MapWrites.PLAIN, set())
     with Client("memory:", maps=url, timeout=5) as client:
         for call in (client.list_maps, client.map("users").count):
-            with pytest.raises(Unavailable):
+            with pytest.raises(Refused, match="tombstone_failure_threshold"):
                 call()
 
 
