@@ -173,6 +173,7 @@ class Code(enum.IntEnum):
     NO_WATCHER = -121
     RECONFIG_DISABLED = -123
     QUOTA_EXCEEDED = -125
+    THROTTLED = -127
 
 
 class Stat(NamedTuple):

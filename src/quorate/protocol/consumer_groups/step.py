@@ -37,6 +37,13 @@ class Member(msgspec.Struct, frozen=True):
         """Return its subscription for an assignor."""
         return dict(self.protocols).get(protocol, b"")
 
+    def only_for(self, protocol: str) -> Member:
+        """Return it with one subscription. It brings the others when it joins again."""
+        names = [name for name, _ in self.protocols]
+        kept = names.index(protocol) if protocol in names else 0
+        protocols = ((e, self.metadata(e) if at == kept else b"") for at, e in enumerate(names))
+        return msgspec.structs.replace(self, protocols=tuple(protocols))
+
 
 class GroupRecord(msgspec.Struct, frozen=True):
     """All that the next coordinator needs. The first member leads."""
