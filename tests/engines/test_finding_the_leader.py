@@ -14,7 +14,7 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed, encode
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.real.ports import real_ports
-from quorate.runtime.transport.connection import Connection
+from quorate.runtime.transport.connection import Connection, Path
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import Hello, Welcome
 
@@ -28,6 +28,7 @@ class Line:
     def __init__(self, address: str, on_frames: Any, on_lost: Any) -> None:
         self.address = address
         self.is_open = True
+        self.path = Path(address)
         self._on_frames = on_frames
         self._on_lost = on_lost
 

@@ -130,7 +130,7 @@ class Assembly:
         for service in self.services:
             await service.close()
         await self.groups.close()
-        await self.port.listener.close()
+        await self.port.close()
         await self.peers.links.close()
 
     def _create_requests(self, status: Callable[[int], Status]) -> None:

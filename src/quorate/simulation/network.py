@@ -24,6 +24,7 @@ from random import Random
 from typing import Any
 
 from quorate.runtime.ports import DatagramSocket, Listening, Received
+from quorate.runtime.transport.forwarding import SpliceEnd
 from quorate.simulation.loop import ProcessLoop
 from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, SECOND, Scheduler
 from quorate.simulation.wire import Uplink, Wire
@@ -268,7 +269,10 @@ class _ConnectionAttempt:
         elif here.is_closing():  # the other side closed it while the answer was on its way
             _fail(self._connected, ConnectionResetError(errno.ECONNRESET, "reset"))
         else:
-            here.accept_now(self._factory())
+            protocol = self._factory()
+            if isinstance(protocol, SpliceEnd):  # its writes are a client's bytes, and no frames
+                here.lossy = here.peer.lossy = False
+            here.accept_now(protocol)
             self._connected.set_result(None)
 
 
@@ -511,6 +515,11 @@ class Stream(asyncio.Transport):
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         """Return the other side's name for "peername", else the default."""
         return (self._remote.name, 0) if name == "peername" else default
+
+    def set_protocol(self, protocol: Any) -> None:
+        """Give all further events to another protocol."""
+        if self._protocol is not None:
+            self._protocol = protocol
 
     def is_closing(self) -> bool:
         """Whether the connection is closing or closed, as it is when its process has ended."""

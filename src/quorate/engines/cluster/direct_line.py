@@ -29,7 +29,7 @@ from quorate.platforms.sockets import readable_within
 from quorate.runtime.concurrency.lasting_threads import start_thread
 from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.address import split_address
-from quorate.runtime.transport.connection import FrameReader, encode_frame
+from quorate.runtime.transport.connection import FrameReader, Path, encode_frame
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import MAGIC, Hello, Welcome, decode_answer, encode_hello
 from quorate.runtime.transport.tls import ReloadingContext, clear_tls_errors
@@ -58,16 +58,16 @@ class DirectLine:
         self._dialer = dialer
         self._decode = decode
         self._login = login
-        self._target: tuple[str, Hello] | None = None
+        self._target: tuple[Path, Hello] | None = None
         self._idle: list[OpenLine] = []
         self._latest: Callable[[], OpenLine | None] = lambda: None
         self._calls = 0
         self._opens_at = 0.0
 
-    def follow(self, address: str, hello: Hello) -> None:
+    def follow(self, path: Path, hello: Hello) -> None:
         """Note that the link is connected to this node, and logged in."""
         self.drop()
-        self._target = address, hello
+        self._target = path, hello
 
     def drop(self) -> None:
         """Close the line, because the link has left its node. A caller who has it closes it."""
@@ -102,6 +102,8 @@ class DirectLine:
         self._calls += 1
         if target is None or self._calls < CALLS_BEFORE_OPENING or self._exists():
             return
+        if target[0].is_forwarded or target[0].round_trip > WAIT_SECONDS:
+            return  # the way takes far longer than the event loop
         now = time.monotonic()
         if now >= self._opens_at and type(self._dialer.network) is RealNetwork:
             self._opens_at = now + PAUSE_SECONDS
@@ -111,7 +113,7 @@ class DirectLine:
         line = self._latest()
         return line is not None and line.close.alive
 
-    def _open(self, target: tuple[str, Hello]) -> None:
+    def _open(self, target: tuple[Path, Hello]) -> None:
         def put_back(line: OpenLine) -> None:
             self._idle.append(line)
             if self._target is not target:
@@ -121,9 +123,10 @@ class DirectLine:
 
         # The link reports what is wrong with a node.
         with suppress(QuorateError, OSError):
-            line = OpenLine(_connect(self._dialer, target[0]), self._dialer, self._decode, put_back)
+            connected = _connect(self._dialer, target[0].address)
+            line = OpenLine(connected, self._dialer, self._decode, put_back)
             try:
-                line.greet(target[1], self._login)
+                line.greet(*target, self._login)
             except BaseException:
                 line.close()
                 raise
@@ -157,13 +160,15 @@ class OpenLine:
         self.session = self.sequence = 0
         """For the writes of the store."""
 
-    def greet(self, hello: Hello, login: Login | None) -> None:
+    def greet(self, path: Path, hello: Hello, login: Login | None) -> None:
         """Do the handshake and log in. Raises Unavailable, and the node's refusal."""
         seconds = self._greeting_seconds
         greeting = MAGIC + encode_frame(encode_hello(hello))
         welcome = self._exchange(greeting, lambda frames: decode_answer(frames[0]), seconds)
         if not isinstance(welcome, Welcome):
             raise Unavailable("the node accepts no more connections")
+        if (welcome.cluster_id, welcome.node_id) != path.node:
+            raise Unavailable("a load balancer has chosen another node")
         self.commit_index = welcome.commit_index
 
         async def ask(make: Callable[[int], Any]) -> Any:

@@ -55,6 +55,8 @@ LEADER_WAIT_SECONDS: Final = (0.1, 0.5)
 """How long a node may take to name the leader, in the first round through all nodes and later."""
 LOGIN_SECONDS: Final = 2.0
 """How long a node may take for each answer of a login."""
+ROUND_TRIPS: Final = 3
+"""So many round trips are added to both times: the node may have to ask a majority."""
 LOGINS_MAX: Final = 3
 """A request fails if the node still refuses it as not logged in after this many logins."""
 MOVE_CODES: Final = frozenset((RefusalCode.NOT_LEADER, RefusalCode.UNAVAILABLE))
@@ -202,7 +204,7 @@ class LeaderLink:
         if self._connection is not None and self._login is not None:
             # If the node refuses it, it closes the connection when the old token expires.
             self.post(encode(ShowToken(next(self._ids), self._login.token)))
-            self.direct_line.follow(self.address, self._hello())
+            self.direct_line.follow(self._connection.path, self._hello())
 
     def connect(self) -> None:
         """Look for the leader in the background."""
@@ -333,6 +335,8 @@ class LeaderLink:
             named = await self._await_answer(connection, 0, LEADER_WAIT_SECONDS[pause > 0])
             leader = named.leader if isinstance(named, Failed) else ""
             pause = 0.0
+        # The address that was dialed may be a forwarded port, or another name of the node.
+        address = welcome.address or address
         if leader != address or not connection.is_open:
             connection.close("looking for the leader")
             await connection.wait_lost()
@@ -398,7 +402,8 @@ class LeaderLink:
         told: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         self._candidate = connection, request, told
         try:
-            async with asyncio.timeout(seconds * self._randomness.uniform(0.5, 1.5)):
+            seconds *= self._randomness.uniform(0.5, 1.5)
+            async with asyncio.timeout(seconds + ROUND_TRIPS * connection.path.round_trip):
                 return await told
         except TimeoutError:
             return None
@@ -428,7 +433,7 @@ class LeaderLink:
                 pending.fail(pending, None)
             else:
                 self._send(pending)
-        self.direct_line.follow(self.address, self._hello())
+        self.direct_line.follow(connection.path, self._hello())
         self.state.made(self.address)
         self.on_connected()
 

@@ -158,8 +158,8 @@ class NodeLink:
                 await self._connect()
             if self._login is not None:
                 await self._login.log_in(partial(_answer_to, self._send))
-            if self.is_open:
-                self.direct_line.follow(self.address, self._hello)
+            if self._connection is not None and self.is_open:
+                self.direct_line.follow(self._connection.path, self._hello)
         except QuorateError as error:
             failure = error
             if self._connection is not None:

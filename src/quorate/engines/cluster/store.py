@@ -13,6 +13,7 @@ from quorate.engines.cluster.accounts import ClusterAccounts
 from quorate.engines.cluster.health import ask_health
 from quorate.engines.cluster.leader_link import LOGINS_MAX, LeaderLink, Pending
 from quorate.engines.cluster.login import DelegatedLogin, Login
+from quorate.engines.cluster.pathfinder import ONLY_SEED_SECONDS, Pathfinder
 from quorate.engines.cluster.pool import NodePool
 from quorate.engines.cluster.watches import Watches
 from quorate.engines.cluster.writes import INVALID, Writer
@@ -82,7 +83,6 @@ from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.interpreter.process_bound import OwningProcess
 from quorate.runtime.ports import Clock, Ports
 from quorate.runtime.real.ports import real_ports
-from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import FOR_OTHERS, ConnectionLimits
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 from quorate.store.accounts import AccountList
@@ -116,7 +116,6 @@ logger = logging.getLogger("quorate.client")
 Answer = TypeVar("Answer")
 SECOND: Final = 1_000_000_000
 DEADLINE_SECONDS: Final = 10.0
-DIAL_TIMEOUT_SECONDS: Final = 1.0
 RING_SECONDS: Final = 0.05
 """How often to ask for the placement of maps while the cluster creates it."""
 STATUS_SECONDS: Final = 1.0
@@ -158,10 +157,13 @@ class ClusterStore:
         who = credentials.who if isinstance(credentials, DelegatedLogin) else credentials
         self.login = Login(who, ports.background) if who else None
         """The login, also for clients that connect to other nodes than the leader."""
-        self.dialer = Dialer(
+        self.dialer = Pathfinder(
             ports.network,
             ReloadingContext.for_client(tls) if tls else None,
-            ConnectionLimits(frame_bytes=FRAME_BYTES_MAX, handshake_seconds=DIAL_TIMEOUT_SECONDS),
+            ConnectionLimits(
+                frame_bytes=FRAME_BYTES_MAX, handshake_seconds=max(timeout, ONLY_SEED_SECONDS)
+            ),
+            addresses,
         )
         """Makes connections, also for clients that connect to other nodes than the leader."""
         self._link = LeaderLink(
@@ -461,6 +463,7 @@ class ClusterStore:
             await watch.close()
         await self._link.close()
         await self._scope.close()
+        await self.dialer.close()
 
     async def _account_book(self) -> AccountList:
         return (await self._ask(AskAccounts, Accounts)).book

@@ -18,7 +18,7 @@ from typing import Final, Literal, TypeAlias
 from quorate.runtime.transport.address import join_address
 
 Event: TypeAlias = Literal[
-    "login", "login failed", "login ended", "handshake failed", "denied", "change"
+    "login", "login failed", "login ended", "handshake failed", "denied", "change", "forwarded"
 ]
 
 TEXT_MAX: Final = 300

@@ -17,7 +17,7 @@ import asyncio
 import logging
 import struct
 from collections.abc import Callable
-from typing import Protocol, TypeAlias, cast
+from typing import NamedTuple, Protocol, TypeAlias, cast
 
 from quorate.errors import ConnectionLost, FrameInvalid, LimitExceeded, TransportError
 from quorate.runtime.connections.keepalive import is_gone, is_on_tcp
@@ -188,6 +188,19 @@ def _ignore_writable(connection: Connection) -> None:
     """Do nothing."""
 
 
+class Path(NamedTuple):
+    """How a connection that this side has opened reaches its node."""
+
+    address: str = ""
+    """The address that was dialed."""
+    is_forwarded: bool = False
+    """Whether the node there passes the bytes on to another."""
+    round_trip: float = 0.0
+    """How long the answer to the hello took, in seconds."""
+    node: tuple[int, int] = (0, 0)
+    """The ids of the cluster and of the node that have answered."""
+
+
 class Connection(asyncio.Protocol):
     """A connection that sends and receives frames. Created by `Listener` and `Dialer`."""
 
@@ -211,6 +224,7 @@ class Connection(asyncio.Protocol):
         "on_large",
         "on_lost",
         "on_writable",
+        "path",
         "received_bytes",
         "sent_bytes",
     )
@@ -221,6 +235,7 @@ class Connection(asyncio.Protocol):
         self.on_writable: OnWritable = _ignore_writable
         self.on_large: OnLarge | None = None
         """Gets large frames, if it is set, which saves copies. They may also come as others do."""
+        self.path = Path()
         self.received_bytes = 0
         self.sent_bytes = 0
         self._handshake = handshake
@@ -291,7 +306,7 @@ class Connection(asyncio.Protocol):
             return self._transport is not None
         ends = (self._transport.get_extra_info(name) for name in ("sockname", "peername"))
         own, other = (end[0] if isinstance(end, tuple) else "" for end in ends)
-        return bool(own == other)
+        return bool(own == other) and not self.path.is_forwarded
 
     @property
     def certificate(self) -> Certificate | None:
@@ -359,6 +374,15 @@ class Connection(asyncio.Protocol):
         self._gathered_bytes = 0
         if self._transport is not None:
             self._transport.abort()
+
+    def release(self) -> asyncio.Transport:
+        """End a connection that is in its handshake, and return its transport, still open."""
+        self.flush()
+        transport, self._transport = self._transport, None
+        assert transport is not None
+        self._error = ConnectionLost("the connection is forwarded")
+        self.connection_lost(None)
+        return transport
 
     async def wait_lost(self) -> None:
         """Wait until the connection has ended and its callbacks have run."""

@@ -11,6 +11,8 @@ import ssl
 from dataclasses import dataclass, field
 from typing import NoReturn
 
+from msgspec.structs import replace
+
 from quorate.errors import (
     ConnectionLost,
     FrameInvalid,
@@ -18,6 +20,7 @@ from quorate.errors import (
     TransportError,
     Unavailable,
 )
+from quorate.runtime.connections.withdrawals import watch_certificate
 from quorate.runtime.ports import Network
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.connection import (
@@ -25,6 +28,7 @@ from quorate.runtime.transport.connection import (
     Connection,
     OnFrames,
     OnLost,
+    Path,
     encode_frame,
     take_frame,
 )
@@ -32,9 +36,10 @@ from quorate.runtime.transport.handshake import (
     HELLO_LIMIT,
     MAGIC,
     PROTOCOL_VERSION,
-    Answer,
     ConnectionLimits,
+    Forwarded,
     Hello,
+    Refusal,
     RefusalCode,
     Welcome,
     decode_answer,
@@ -67,25 +72,56 @@ class Dialer:
             async with asyncio.timeout(seconds):
                 await self.network.connect(lambda: connection, host, port, self.tls)
                 await handshake.settled()
-            return connection, handshake.outcome()
+                if is_forwarded := handshake.is_forwarded:
+                    transport, inner = connection.release(), replace(hello, wanted="")
+                    handshake = _ClientHandshake(inner, hello.wanted, on_frames, on_lost)
+                    connection = Connection(handshake, self.limits)
+                    await self._begin_anew(transport, connection, hello.wanted)
+                    await handshake.settled()
+            welcome = handshake.outcome()
         except TimeoutError as error:
             await _drop(connection)
-            raise Unavailable(
-                f"{address} did not answer within {seconds:g} s: check that the node is running, "
-                "that no firewall blocks the connection, and that both sides agree on TLS"
-            ) from error
+            raise no_answer(address, seconds) from error
         except (OSError, UnicodeError) as error:  # the latter: a host that no name can be
             await _drop(connection)
             _raise_unreachable(address, error)
         except BaseException:
             await _drop(connection)
             raise
+        node = welcome.cluster_id, welcome.node_id
+        connection.path = Path(address, is_forwarded, handshake.seconds, node)
+        return connection, welcome
+
+    async def _begin_anew(
+        self, transport: asyncio.Transport, connection: Connection, address: str
+    ) -> None:
+        """Start a connection within one that is forwarded to `address`. Raises OSError."""
+        if self.tls is None:
+            transport.set_protocol(connection)
+            connection.connection_made(transport)
+            return
+        host, loop = split_address(address)[0], asyncio.get_running_loop()
+        try:
+            secured = await loop.start_tls(transport, connection, self.tls, server_hostname=host)
+        except BaseException:
+            transport.abort()
+            raise
+        if secured is None or secured.is_closing():
+            raise ConnectionResetError("the connection has ended")
+        connection.connection_made(secured)
+        watch_certificate(secured, self.tls)
+
+
+def no_answer(address: str, seconds: float) -> Unavailable:
+    """Return the error for a node that has stayed silent."""
+    return Unavailable(
+        f"{address} did not answer within {seconds:g} s: check that the node is running, that no "
+        "firewall blocks the connection, and that both sides agree on TLS"
+    )
 
 
 class _ClientHandshake:
     """The client's side of the handshake."""
-
-    __slots__ = ("_address", "_error", "_hello", "_on_frames", "_on_lost", "_waiter", "_welcome")
 
     def __init__(self, hello: Hello, address: str, on_frames: OnFrames, on_lost: OnLost) -> None:
         self._hello = hello
@@ -95,10 +131,19 @@ class _ClientHandshake:
         self._welcome: Welcome | None = None
         self._error: Exception | None = None
         self._waiter: asyncio.Future[None] | None = None
+        self._is_passed_on = False
+        self._began = 0.0
+        self.seconds = 0.0
+        """How long the answer took."""
+
+    @property
+    def is_forwarded(self) -> bool:
+        """Whether the connection now leads to the wanted member."""
+        return self._is_passed_on and self._error is None
 
     async def settled(self) -> None:
         """Wait until the handshake has succeeded or failed."""
-        if self._welcome is None and self._error is None:
+        if self._welcome is None and self._error is None and not self._is_passed_on:
             self._waiter = asyncio.get_running_loop().create_future()
             await self._waiter
 
@@ -112,6 +157,7 @@ class _ClientHandshake:
     def start(self, connection: Connection) -> bytes:
         connection.on_frames = self._on_frames
         connection.on_lost = self._on_lost
+        self._began = asyncio.get_running_loop().time()
         return MAGIC + encode_frame(encode_hello(self._hello))
 
     def receive(self, connection: Connection, buffer: bytearray) -> int:
@@ -119,6 +165,13 @@ class _ClientHandshake:
         if payload is None:
             return 0
         answer = decode_answer(payload)
+        self.seconds = asyncio.get_running_loop().time() - self._began
+        if isinstance(answer, Forwarded):
+            if not self._hello.wanted:
+                raise FrameInvalid("it forwards a connection that nobody asked it to")
+            self._is_passed_on = True
+            self._resolve(None)
+            return 0
         error = self._check_answer(answer)
         if error is not None:
             self._resolve(error)
@@ -148,10 +201,10 @@ class _ClientHandshake:
         reason.__cause__ = error
         self._resolve(reason)
 
-    def _check_answer(self, answer: Answer) -> Exception | None:
+    def _check_answer(self, answer: Welcome | Refusal) -> Exception | None:
         if not isinstance(answer, Welcome):
             message = f"{self._address} refused the connection: {answer.message}"
-            if answer.code == RefusalCode.BUSY:
+            if answer.code in (RefusalCode.BUSY, RefusalCode.UNREACHED):
                 return Unavailable(message)
             refused = HandshakeRefused(message)
             refused.detail = answer.code

@@ -1,9 +1,11 @@
 """The messages at the start of a connection, and the rules for accepting it.
 
 The client sends `MAGIC` and a `Hello` in a frame. The node answers with a `Welcome` in a frame, or
-with a `Refusal` and closes the connection. Invariant: the magic bytes, the position of
-`Hello.version` and the whole `Refusal` never change, so that any two versions can send each other
-that they don't match.
+with a `Refusal` and closes the connection. If the hello wants another member, the answer may be
+`Forwarded`: all further bytes go to that member, and the client begins anew, with TLS if it is on.
+
+Invariant: the magic bytes, the position of `Hello.version` and the whole `Refusal` never change, so
+that any two versions can send each other that they don't match.
 """
 
 from __future__ import annotations
@@ -63,6 +65,8 @@ class Hello(msgspec.Struct, array_like=True, frozen=True, gc=False):
     address: str = ""
     credential: bytes = b""
     origin: Origin | None = None
+    wanted: str = ""
+    """The address of the member that a client wants. If no member has it, any node will do."""
 
     def __repr__(self) -> str:
         # Without the credential, which must not appear in logs and tracebacks.
@@ -87,6 +91,12 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
     """Only other nodes get it."""
     services: dict[str, int] = {}
     """The version of each service that the node hosts. Empty from older releases."""
+    address: str = ""
+    """This node's own address among the members. Empty from older releases."""
+
+
+class Forwarded(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
+    """Says that the connection now leads to the wanted member."""
 
 
 class RefusalCode(enum.IntEnum):
@@ -97,7 +107,9 @@ class RefusalCode(enum.IntEnum):
     MEMBERSHIP = 3
     CREDENTIAL = 4
     BUSY = 5
-    """Too many connections. Only this refusal may go away by itself."""
+    """Too many connections. This refusal may go away by itself."""
+    UNREACHED = 6
+    """The node does not reach the wanted member. That may go away too."""
 
 
 class Refusal(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
@@ -110,7 +122,7 @@ class Refusal(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
     message: str
 
 
-Answer: TypeAlias = Welcome | Refusal
+Answer: TypeAlias = Welcome | Refusal | Forwarded
 
 
 class _Version(msgspec.Struct, array_like=True):

@@ -44,12 +44,13 @@ class ListenerEvents:
     """The callbacks of a listener.
 
     `welcome` decides about a hello (see `check_hello`), and may check the names in the certificate.
+    It returns None if it forwards the connection, and answers by itself.
     `on_open` gets each new connection, and sets `connection.on_frames` for clients. The frames of
     peers go to `on_peer_frames` and `on_bulk_frames`, with the sender's node id. `on_lost` is
     called for each open connection that ends, unless `on_open` has set another callback.
     """
 
-    welcome: Callable[[Hello, Connection], Answer]
+    welcome: Callable[[Hello, Connection], Answer | None]
     on_open: Callable[[Connection, Hello], None]
     on_peer_frames: Callable[[int, list[bytes]], None]
     on_bulk_frames: Callable[[int, list[bytes]], None]
@@ -123,11 +124,12 @@ class _Connections:
 class _ServerHandshake:
     """The server's side of the handshake."""
 
-    __slots__ = ("_connections", "_hello")
+    __slots__ = ("_connections", "_hello", "_is_forwarded")
 
     def __init__(self, book: _Connections) -> None:
         self._connections = book
         self._hello: Hello | None = None
+        self._is_forwarded = False
 
     def start(self, connection: Connection) -> bytes:
         book = self._connections
@@ -139,6 +141,8 @@ class _ServerHandshake:
         return b""
 
     def receive(self, connection: Connection, buffer: bytearray) -> int:
+        if self._is_forwarded:
+            raise FrameInvalid("the client did not wait for the answer to its hello")
         # Checked from the first byte on, so that other programs are disconnected at once.
         if not MAGIC.startswith(buffer[: len(MAGIC)]):
             raise FrameInvalid(
@@ -149,6 +153,9 @@ class _ServerHandshake:
             return 0
         hello = decode_hello(payload)
         answer = self._answer(hello, connection)
+        if answer is None:
+            self._is_forwarded = True
+            return 0
         connection.send(encode_answer(answer))
         if isinstance(answer, Refusal):
             logger.debug("refused %s: %s", connection.peer_address, answer.message)
@@ -174,10 +181,10 @@ class _ServerHandshake:
     def ended(self, connection: Connection, error: TransportError) -> None:
         self._connections.in_handshake.pop(connection, None)
         self._connections.open.pop(connection, None)
-        if self._hello is None:
+        if self._hello is None and not self._is_forwarded:
             logger.debug("no handshake with %s: %s", connection.peer_address, error)
 
-    def _answer(self, hello: Hello, connection: Connection) -> Answer:
+    def _answer(self, hello: Hello, connection: Connection) -> Answer | None:
         # Peers are always accepted, or clients could separate the nodes of a cluster.
         if hello.role is Role.CLIENT and len(self._connections.open) >= self._connections.maximum:
             return Refusal(
