@@ -23,7 +23,7 @@ from quorate.runtime.transport.handshake import PROTOCOL_VERSION, Hello
 from quorate.simulation.cluster import SimulatedNode
 
 from .cluster import ROOT, Cluster, within
-from .kinds import Kind, every_kind
+from .kinds import KINDS, Kind, every_kind
 from .kinds.databases import DATABASE
 from .kinds.maps import PLAIN_MAP
 from .test_clients import FAILOVER_SECONDS
@@ -209,5 +209,24 @@ def test_forwarded_connections_are_limited_and_end_with_their_client(
         first.close("done")
         await asyncio.sleep(1)
         await dial()
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_from_leader", [True, False])
+def test_a_link_that_is_cut_one_way_makes_nobody_seem_down(*, is_from_leader: bool) -> None:
+    async def test(cluster: Cluster) -> None:
+        for kind in KINDS:
+            await kind.write(cluster.client(), "shop", b"old")
+        leader = await cluster.leader_of("databases")
+        ends = leader.name, next(each.name for each in cluster.nodes if each is not leader)
+        cluster.world.network.links.block(*(ends if is_from_leader else reversed(ends)))
+        await asyncio.sleep(20)
+        for node in cluster.nodes:
+            health = await cluster.store(Laptop(cluster, node).client()).health()
+            assert health.available
+            assert all(each.up for each in health.nodes)
+            assert any("can't reach each other" in each.text for each in health.problems)
 
     Cluster().run(test)

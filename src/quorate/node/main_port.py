@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from quorate.kv.requests import Done, encode
 from quorate.node.clients.auth import ClientAuthenticator
 from quorate.node.clients.client_requests import ClientRequests
 from quorate.node.clients.logins import connections_allowed
@@ -35,6 +36,8 @@ from quorate.runtime.transport.handshake import (
 from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS, Listener, ListenerEvents
 from quorate.runtime.transport.tls import ReloadingContext
 
+RECEIPT: Final = encode(Done(0))
+"""Clients of all releases take it as a sign of life. No request has the id 0."""
 FORWARDED_SHARE: Final = 1 / 4
 """How many of the port's connections may lead to other nodes. Each takes a second descriptor."""
 
@@ -131,6 +134,7 @@ class MainPort:
             self._peers.on_accepted(hello)
             return
         self._authenticator.meet(connection, hello)
+        connection.receipt = RECEIPT
         connection.on_frames = self._requests.received
         connection.on_large = partial(self._requests.take, connection)
         connection.on_writable = self._requests.writable_again

@@ -17,6 +17,7 @@ import logging
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from contextlib import suppress
 from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
@@ -95,6 +96,11 @@ class SharedLease:
     def remaining(self) -> float:
         """How long the lease is guaranteed to last without a renewal, in seconds."""
         return max((self._trusted_until - self._clock.monotonic()) / SECOND, 0.0)
+
+    @property
+    def due_in(self) -> float:
+        """How soon to renew it, in seconds. The way of the last renewal has used up some time."""
+        return max(self.remaining - self.ttl * (1 - MARGIN - 1 / RENEWALS_PER_TTL), 0.0)
 
     @property
     def proven(self) -> bool:
@@ -243,6 +249,10 @@ class LeaseKeeper:
             sent_at = self._clock.monotonic()
             grant = await self._store.grant(ttl)
             lease = SharedLease(grant.id, grant.ttl, sent_at, self._clock)
+            if not lease.due_in:  # connecting has taken long, and nobody relies on the lease yet
+                sent_at = self._clock.monotonic()
+                with suppress(QuorateError):
+                    lease.renewed(sent_at, await self._store.keep_alive(lease.id))
             lease.on_unused = partial(self._keep_as_spare, ttl, lease)
             self._leases[ttl] = lease
             self._scope.spawn(self._keep(ttl, lease), name="lease-keeper")
@@ -322,7 +332,7 @@ class LeaseKeeper:
 
     async def _keep(self, ttl: float, lease: SharedLease) -> None:
         """Renew the lease until it is lost, or not needed. A failed renewal is repeated."""
-        wait = lease.ttl / RENEWALS_PER_TTL
+        wait = lease.due_in
         looked: dict[bytes, None] = {}
         try:
             while lease.proven and not lease.lost.is_set():
@@ -362,7 +372,7 @@ class LeaseKeeper:
             # After a blocked loop, holders may have seen the loss already, and it stays one.
             if lease.proven:
                 lease.renewed(sent_at, ttl)
-        return lease.ttl / RENEWALS_PER_TTL
+        return lease.due_in
 
     async def _is_idle(self, lease: SharedLease) -> bool:
         """Return True if the lease has no keys, and nobody asked for it during its ttl."""
@@ -374,7 +384,8 @@ class LeaseKeeper:
         """Return True if the store has no keys of the lease, and nobody asked for it meanwhile."""
         asked_at = lease.asked_at
         try:
-            async with asyncio.timeout(lease.remaining):
+            # Not longer, or the next renewal would be late.
+            async with asyncio.timeout(min(lease.remaining, lease.ttl * MARGIN)):
                 status = await self._store.time_to_live(lease.id)
         except (QuorateError, TimeoutError):
             return False

@@ -76,4 +76,5 @@ DATABASE = Kind(
     },
     hold_database,
     lambda client, name, force: client.database(name).recover(force=force),
+    largest_bytes=15 * 1024 * 1024,
 )

@@ -46,4 +46,5 @@ FILES = Kind(
     "files",
     restoring(Backups.restore_path),
     {"rename": lambda client, name: client.files.rename(f"{name}/file", f"{name}/other")},
+    largest_bytes=6 * 1024 * 1024,
 )

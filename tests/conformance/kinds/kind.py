@@ -36,6 +36,8 @@ class Kind:
     """Write in the way that makes others wait the longest, if that is not `write`."""
     recover: Callable[[AsyncClient, str, bool], Awaitable[Any]] | None = None
     """Bring it back after its Raft group has lost its majority; with False, only plan that."""
+    largest_bytes: int = 1_000_000
+    """The size of a large value that `write` takes: its limit, or several of its parts."""
 
     @property
     def id(self) -> str:

@@ -50,4 +50,5 @@ STORE = Kind(
     "store",
     restoring(Backups.restore_prefix, "/"),
     {"failed comparison": swap_key},
+    largest_bytes=1536 * 1024,
 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from itertools import islice
 from typing import Final, Protocol, TypeVar
 
 from quorate.dht.client.batches import Batches, Waiting, Write, answer_all, split_if_denied
@@ -45,6 +46,11 @@ from quorate.store.health import CLOCK_SKEW_MS
 
 CALLER_BITS: Final = 62
 PARTITIONS_AT_ONCE: Final = 256
+SCANS_AT_ONCE: Final = 16
+SCANNED_BYTES: Final = 1024 * 1024
+"""Scans run together if they are likely to return no more than this, to save round trips."""
+ENTRY_BYTES: Final = 256
+"""What an entry counts for besides its value."""
 MILLISECOND: Final = 1_000_000
 NO_IDLE_TIME: Final = (
     "a serial map does not support max_idle, because every read would have to write"
@@ -155,17 +161,20 @@ class NodeKeyClient(EncodedKeyClient):
     ) -> AsyncGenerator[Sequence[Page], None]:
         """Iterate over the encoded keys of a map, some partitions at a time."""
         count = await self.partitions()
-        for first in range(0, count, PARTITIONS_AT_ONCE):
-            part = range(first, min(first + PARTITIONS_AT_ONCE, count))
-            places = [(partition, b"") for partition in part]
-            while places:
-                found = await self.scan(prefix, places, level)
-                yield found
-                places = [
-                    (partition, page.last)
-                    for (partition, _), page in zip(places, found, strict=True)
-                    if page.more
-                ]
+        firsts, together = iter(range(0, count, PARTITIONS_AT_ONCE)), 1
+        while scans := [
+            [(partition, b"") for partition in range(first, min(first + PARTITIONS_AT_ONCE, count))]
+            for first in islice(firsts, together)
+        ]:
+            size, begun = 1, len(scans)
+            while scans:
+                answers = await _all([self.scan(prefix, places, level) for places in scans])
+                for found in answers:
+                    size += _bytes_in(found)
+                    yield found
+                scans = list(filter(None, map(_rest_of, scans, answers)))
+            # Keys are spread evenly, so the next partitions hold about as much.
+            together = min(max(SCANNED_BYTES * begun // size, 1), SCANS_AT_ONCE)
 
     def changes(
         self, prefix: bytes, change_of: Callable[[bytes, Found], MapChange[KeyT, Value]]
@@ -225,6 +234,16 @@ class PlainKeyClient(NodeKeyClient):
         self.router.submit(
             lambda number: GetKeys(number, level, encoded_keys, takes_part=True), done
         )
+
+
+def _bytes_in(pages: Sequence[Page]) -> int:
+    return sum(ENTRY_BYTES + len(value) for page in pages for _, value in page.encoded_keys)
+
+
+def _rest_of(places: Sequence[tuple[int, bytes]], pages: Sequence[Page]) -> list[tuple[int, bytes]]:
+    """Return where a scan goes on."""
+    pairs = zip(places, pages, strict=True)
+    return [(partition, page.last) for (partition, _), page in pairs if page.more]
 
 
 class _KeyQueue:

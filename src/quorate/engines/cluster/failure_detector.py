@@ -1,7 +1,8 @@
 """The rule by which a client leaves a node: it owes an answer, is pinged, and stays silent.
 
 A node answers a ping from its event loop, however long its statements and disks take. So slow nodes
-are waited for, and frozen ones are left after two seconds.
+are waited for, and frozen ones are left after two seconds and two round trips. Pings also show
+whether the connection has a backlog (`progress.py`).
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Callable, Container
 from contextlib import suppress
 from typing import Final
 
+from quorate.engines.cluster.progress import Progress
 from quorate.errors import QuorateError
 from quorate.kv.requests import AskStatus, encode
 from quorate.runtime.concurrency.idle_timer import IdleTimer
@@ -32,7 +34,8 @@ PING: Final = encode(AskStatus(0))
 class SilenceDetector:
     """Watches one connection, and calls `on_silent` when its node counts as frozen.
 
-    `waiting` has the ids of the unanswered requests. `owes` tells if any of them is due.
+    `waiting` has the ids of the unanswered requests. `owes` tells if any of them is due. The owner
+    reports the answers to pings, which are those of the type `Status` with the id 0.
     """
 
     def __init__(  # noqa: PLR0913  the connection, a way to make another, and its owner's state
@@ -45,6 +48,7 @@ class SilenceDetector:
         waiting: Container[int],
         owes: Callable[[], bool],
         on_silent: Callable[[], None],
+        progress: Progress,
     ) -> None:
         self._connection = connection
         self._address = address
@@ -52,12 +56,20 @@ class SilenceDetector:
         self._scope = scope
         self._waiting = waiting
         self._owes = owes
+        self._progress = progress
+        self._trip_ticks = int(2 * connection.path.round_trip / TICK_SECONDS)
+        ticks = LAST_TICK + self._trip_ticks
         # It goes on if the caller has given up: calls with short timeouts must get to another node.
         self._timer = IdleTimer(
-            TICK_SECONDS, LAST_TICK, on_silent, has_progressed=self._has_heard, on_idle=self._probe
+            TICK_SECONDS, ticks, on_silent, has_progressed=self._has_heard, on_idle=self._probe
         )
         self._received = 0
         self._large_request = 0
+        self._last_request = self._watched = 0
+        """The last request, now and at the last tick."""
+        self._ping_ticks: int | None = None
+        """How long the ping has been waiting for its answer, if one is."""
+        self._has_backlog = self._was_answered = False
 
     @property
     def is_suspicious(self) -> bool:
@@ -66,11 +78,19 @@ class SilenceDetector:
 
     def sent(self, request: int, size: int) -> None:
         """Note a request of `size` bytes. The silence before it does not count."""
+        self._last_request = request
         if size >= LARGE_REQUEST_BYTES:
             self._large_request = request
         if not self._timer.is_running:
             self._received = self._connection.received_bytes
             self._timer.start()
+
+    def ping_answered(self) -> None:
+        """Note that the node has read all that was sent before the ping."""
+        if self._has_backlog:
+            self._progress.backlogs += 1
+            self._progress.note()
+        self._ping_ticks, self._has_backlog, self._was_answered = None, False, True
 
     def stop(self) -> None:
         """Stop the timer."""
@@ -82,16 +102,35 @@ class SilenceDetector:
         has_heard = received != self._received
         if not connection.is_open or (has_heard and not self._owes()):
             self._timer.stop()
+        else:
+            self._look_for_backlog(has_heard=has_heard)
         return has_heard
+
+    def _look_for_backlog(self, *, has_heard: bool) -> None:
+        watched, self._watched = self._watched, self._last_request
+        was_answered, self._was_answered = self._was_answered, False
+        if self._ping_ticks is not None:
+            self._ping_ticks += 1
+            if has_heard and self._ping_ticks > self._trip_ticks:
+                self._has_backlog = True
+                self._progress.note()
+        elif has_heard and not was_answered:
+            # A busy connection on which all calls are quick needs no ping.
+            if watched == self._last_request or watched in self._waiting:
+                self._ping()
+
+    def _ping(self) -> None:
+        self._connection.send(PING)
+        self._ping_ticks = self._ping_ticks or 0
 
     def _probe(self, ticks: int) -> None:
         if ticks == PING_TICK:
-            self._connection.send(PING)
+            self._ping()
         elif ticks == DIAL_TICK and self._large_request in self._waiting:
             self._scope.clean_up(self._ping_by_handshake(), "ping")
 
     async def _ping_by_handshake(self) -> None:
-        """Ping over a new connection, since this one may still be busy with a large request."""
+        """Ping over a new connection, since a node of an earlier release sends no receipts."""
         with suppress(QuorateError):
             other, _ = await self._dialer.dial(
                 self._address, Hello(PROTOCOL_VERSION), on_frames=ignore_frames, on_lost=ignore_loss

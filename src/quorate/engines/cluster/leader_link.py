@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ import msgspec
 from quorate.engines.cluster.direct_line import DirectLine
 from quorate.engines.cluster.failure_detector import SilenceDetector
 from quorate.engines.cluster.login import Login
+from quorate.engines.cluster.progress import Progress
 from quorate.errors import (
     CLIENT_CLOSED,
     HandshakeRefused,
@@ -34,6 +36,7 @@ from quorate.kv.requests import (
     Members,
     Response,
     ShowToken,
+    Status,
     WatchEvents,
     decode_response,
     encode,
@@ -73,6 +76,7 @@ class Pending:
         "deadline",
         "fail",
         "id",
+        "last_backlog",
         "logins",
         "payload",
         "resend",
@@ -94,13 +98,17 @@ class Pending:
         self.resend = True
         self.sent = 0
         self.logins = 0
+        self.last_backlog = math.inf
         self.id = 0
 
 
 class LeaderLink:
-    """Finds the leader, reconnects when it changes, and keeps the waiting requests."""
+    """Finds the leader, reconnects when it changes, and keeps the waiting requests.
 
-    def __init__(
+    While data is moving, a request's deadline is at least `timeout` seconds away.
+    """
+
+    def __init__(  # noqa: PLR0913  all that a client shares with its links
         self,
         addresses: Sequence[str],
         *,
@@ -109,10 +117,12 @@ class LeaderLink:
         scope: TaskScope,
         login: Login | None = None,
         features: int = 0,
+        timeout: float = 0.0,
     ) -> None:
         self._seeds = list(dict.fromkeys(addresses))
         self._addresses = self._seeds
         self._dialer = dialer
+        self._ports = ports
         self._clock = ports.clock
         self._randomness = ports.randomness
         self._scope = scope
@@ -120,6 +130,7 @@ class LeaderLink:
         if login is not None:
             login.links[self] = None
         self._features = features
+        self._progress = Progress(timeout)
         self._ids = itertools.count(1)
         self._pending: dict[int, Pending] = {}
         self._connection: Connection | None = None
@@ -137,7 +148,7 @@ class LeaderLink:
         self._refused: HandshakeRefused | None = None
         self._troubles: dict[str, str] = {}
         """Why each address could not be reached the last time."""
-        self._heard_at = 0
+        self._heard_at = self._heard_bytes = 0
         self.state: ServerConnection = ServerConnection(", ".join(self._seeds))
         self.direct_line: DirectLine = DirectLine(dialer, decode_response, login)
         self.cluster_id = 0
@@ -161,7 +172,27 @@ class LeaderLink:
         """How long the node has sent nothing, in seconds; 0 without a connection."""
         if self._connection is None:
             return 0.0
+        if self._connection.received_bytes != self._heard_bytes:  # a large frame is arriving
+            self._note_bytes(self._connection)
         return (self._clock.monotonic() - self._heard_at) / SECOND
+
+    @property
+    def round_trip(self) -> float:
+        """How long the node took to answer the hello, in seconds; 0 without a connection."""
+        return 0.0 if self._connection is None else self._connection.path.round_trip
+
+    def twin(self) -> LeaderLink:
+        """Return another link to the same leader, with the same login. The caller closes it."""
+        twin = LeaderLink(
+            (self.address, *self._addresses),
+            dialer=self._dialer,
+            ports=self._ports,
+            scope=self._scope,
+            login=self._login,
+            features=self._features,
+        )
+        twin.cluster_id = self.cluster_id
+        return twin
 
     def submit(self, pending: Pending) -> int:
         """Send a request now or as soon as there is a connection; return its id."""
@@ -260,6 +291,9 @@ class LeaderLink:
         payload = pending.payload(pending.id)
         self._connection.send(payload)
         self._detector.sent(pending.id, len(payload))
+
+    def _note_bytes(self, connection: Connection) -> None:
+        self._heard_at, self._heard_bytes = self._clock.monotonic(), connection.received_bytes
 
     def _is_owed(self) -> bool:
         return any(pending.sent and pending.deadline != NEVER for pending in self._pending.values())
@@ -416,7 +450,7 @@ class LeaderLink:
     def _adopt(self, connection: Connection) -> None:
         self._connection = connection
         self._connecting = False
-        self._heard_at = self._clock.monotonic()
+        self._note_bytes(connection)
         self._silent = ""
         self._detector = SilenceDetector(
             connection,
@@ -426,6 +460,7 @@ class LeaderLink:
             waiting=self._pending,
             owes=self._is_owed,
             on_silent=self._leave_silent_node,
+            progress=self._progress,
         )
         for pending in list(self._pending.values()):
             if pending.sent and not pending.resend:
@@ -453,7 +488,7 @@ class LeaderLink:
             if self._candidate is not None and connection is self._candidate[0]:
                 self._on_candidate_frames(frames, self._candidate[1])
             return
-        self._heard_at = self._clock.monotonic()
+        self._note_bytes(connection)
         for frame in frames:
             try:
                 response = decode_response(frame)
@@ -470,8 +505,9 @@ class LeaderLink:
                 return
             pending = self._pending.pop(response.id, None)
             if pending is None:
-                continue
-            if type(response) is Failed:
+                if type(response) is Status and not response.id and self._detector is not None:
+                    self._detector.ping_answered()
+            elif type(response) is Failed:
                 pending.fail(pending, response)
             else:
                 pending.succeed(pending, response)
@@ -530,7 +566,11 @@ class LeaderLink:
         self._expire_at = NEVER
         now = self._clock.monotonic()
         for request, pending in list(self._pending.items()):
-            if pending.deadline <= now:
+            if pending.deadline > now:
+                continue
+            if (seconds := self._progress.extension(pending)) > 0:
+                pending.deadline = now + int(seconds * SECOND)
+            else:
                 del self._pending[request]
                 pending.fail(pending, None)
         earliest = min((pending.deadline for pending in self._pending.values()), default=NEVER)

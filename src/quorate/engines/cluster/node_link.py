@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
 from quorate.engines.cluster.direct_line import DirectLine
 from quorate.engines.cluster.failure_detector import SILENCE_TIMEOUT_SECONDS, SilenceDetector
 from quorate.engines.cluster.login import Login
+from quorate.engines.cluster.progress import Progress
 from quorate.errors import (
     CLIENT_CLOSED,
     ConnectionLost,
@@ -19,11 +20,14 @@ from quorate.errors import (
     TransportError,
 )
 from quorate.kv.refusals import error_of
-from quorate.kv.requests import Failed, Members, encode
+from quorate.kv.requests import CloseWatch, Failed, Members, Status, encode
 from quorate.runtime.concurrency.tasks import TaskScope, result_of
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import Hello
+
+RECEIPT: Final = encode(CloseWatch(0))
+"""Nodes of all releases take it without a login, and don't answer. No watch has the id 0."""
 
 Make: TypeAlias = Callable[[int], Any]
 """Makes a request from its id."""
@@ -86,6 +90,8 @@ class NodeLink:
         self.direct_line: DirectLine = DirectLine(dialer, decode, login)
         self.versions: Mapping[str, int] = {}
         """Those of the node's services, as of the last connection."""
+        self.progress: Progress = Progress(0.0)
+        """Where it reports the backlogs of its connections."""
         self.is_silent: bool = False
         """Whether the node was left for its silence, and has answered no new connection since."""
         self.on_members: Callable[[Sequence[str]], None] = lambda _: None
@@ -186,16 +192,17 @@ class NodeLink:
             self.on_down(self.address)
             raise
         self.is_silent, self.versions = False, welcome.services
-        connection.on_large = self._take
+        connection.on_large, connection.receipt = self._take, RECEIPT
         self._connection = connection
         self._silence = SilenceDetector(
             connection,
-            self.address,
+            welcome.address or self.address,
             self._dialer,
             self._scope,
             waiting=self._waiting,
             owes=lambda: bool(self._waiting),
             on_silent=self._leave,
+            progress=self.progress,
         )
         self.on_members(welcome.members)
 
@@ -244,6 +251,8 @@ class NodeLink:
         attempt = self._waiting.pop(answer.id, None)
         if attempt is not None:
             attempt.on_answer(answer)
+        elif type(answer) is Status and not answer.id and self._silence is not None:
+            self._silence.ping_answered()
 
     def _on_lost(self, _: Connection, error: TransportError) -> None:
         self.direct_line.drop()

@@ -160,7 +160,7 @@ class Pathfinder(Dialer):
         self._entries = [at, *(each for each in self._entries if each != at)]
         # A node of an earlier release does not say its address, and forwards nothing.
         reached = welcome.address or (address if connection.path.is_forwarded else at)
-        if at != address and reached != address:
+        if address not in (at, reached):
             connection.close("another node has answered")
             return Unavailable(f"{at} does not lead to {address}")
         self._took[address] = self._took[""] = now() - began

@@ -3,8 +3,8 @@
 Invariants:
 
 1. One deadline covers a whole call: connecting, the login, and all attempts. For a patient call,
-   the longest attempt does not count.
-2. A node that owes an answer is pinged, and left if it stays silent (`silence.py`).
+   the longest attempt does not count. Nor does the time in which data moves (`progress.py`).
+2. A node that owes an answer is pinged, and left if it stays silent (`failure_detector.py`).
 3. Only a write that was sent and not refused has an unknown outcome.
 4. A failed login closes its connection, and is raised at once.
 
@@ -26,6 +26,7 @@ import msgspec
 
 from quorate.engines.cluster.login import Login
 from quorate.engines.cluster.node_link import Attempt, Make, NodeLink, OnAnswer
+from quorate.engines.cluster.progress import Progress
 from quorate.engines.cluster.routes import AnyNode, KnownNodes, LeaderOf, OneNode, Route
 from quorate.errors import (
     CLIENT_CLOSED,
@@ -108,6 +109,7 @@ class NodePool:
         self.nodes: KnownNodes = KnownNodes(seeds, ports.randomness, self._reach, self.is_silent)
         self.scope: TaskScope = TaskScope(log_failure)
         """For background tasks, which end when the pool is closed."""
+        self.progress: Progress = Progress(timeout)
         self._dialer = dialer
         self._decode = _decoder(answers)
         self._login = login
@@ -240,7 +242,8 @@ class NodePool:
             call.done(Unavailable(CLIENT_CLOSED))
             return
         now = self._loop.time()
-        call.until = call.until or now + self.timeout
+        # An earlier step of the caller may have spent the time on a transfer.
+        call.until = max(call.until or now + self.timeout, self.progress.moved_at + self.timeout)
         if call.until <= now:
             call.done(Unavailable(f"no answer within {self.timeout:g} s: the timeout expired"))
             return
@@ -343,6 +346,9 @@ class NodePool:
                 call.excuse(now)
                 if call.until > now:
                     continue
+            if (seconds := self.progress.extension(call)) > 0:
+                call.until = now + seconds
+                continue
             reason = str(call.error or "no node was reached")
             if link is not None and attempt is not None:
                 if attempt.id:
@@ -365,6 +371,7 @@ class NodePool:
         link = self._links[address] = NodeLink(
             address, self._dialer, HELLO, self._decode, scope=self.scope, login=self._login
         )
+        link.progress = self.progress
         link.on_members = self.nodes.learn
         link.on_down = self.nodes.avoid
         return link
@@ -384,6 +391,7 @@ class _Call:
     on_doubt: OnDoubt = None
     retries = 0
     logins = 0
+    last_backlog = math.inf
     is_patient = False
     sent_at = 0.0
     excused = 0.0

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 
 from quorate.engines.cluster.node_link import Make
-from quorate.engines.cluster.pool import NodePool, OneNode
-from quorate.errors import QuorateError
+from quorate.engines.cluster.pool import NodePool, OneNode, Retry
 from quorate.runtime.connections.silences import SIGN_SECONDS
 
 
@@ -18,7 +16,7 @@ def show_life(pool: NodePool, address: str, make: Make) -> Callable[[], object]:
     async def repeat() -> None:
         while True:
             await asyncio.sleep(SIGN_SECONDS)
-            with suppress(QuorateError):  # who uses what the node holds learns of its loss
-                await pool.call(OneNode(address), make)
+            # The answer may be behind much data. Who uses what the node holds learns of its loss.
+            pool.submit(OneNode(address), make, lambda _: None, retry=Retry.READ)
 
     return pool.scope.spawn(repeat(), "signs-of-life").cancel

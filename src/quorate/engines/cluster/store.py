@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import deque
 from collections.abc import Awaitable, Container, Sequence
 from functools import partial
@@ -15,6 +16,7 @@ from quorate.engines.cluster.leader_link import LOGINS_MAX, LeaderLink, Pending
 from quorate.engines.cluster.login import DelegatedLogin, Login
 from quorate.engines.cluster.pathfinder import ONLY_SEED_SECONDS, Pathfinder
 from quorate.engines.cluster.pool import NodePool
+from quorate.engines.cluster.renewals import Renewals
 from quorate.engines.cluster.watches import Watches
 from quorate.engines.cluster.writes import INVALID, Writer
 from quorate.engines.resumable_watch import ResumableWatch
@@ -173,7 +175,9 @@ class ClusterStore:
             scope=self._scope,
             login=self.login,
             features=FOR_OTHERS if isinstance(credentials, DelegatedLogin) else 0,
+            timeout=timeout,
         )
+        self._renewals = Renewals(self._link)
         if self.login is not None and isinstance(who, Credentials) and who.token:
             self._scope.spawn(self.login.keep_fresh(self._show_token), "token")
         self._writer = Writer(
@@ -317,7 +321,9 @@ class ClusterStore:
 
     async def keep_alive(self, lease: int) -> float:
         """Renew a lease and return its ttl in seconds."""
-        answer = await self._ask(lambda request: KeepAlive(request, (lease,)), KeptAlive)
+        asking = self._asking(lambda request: KeepAlive(request, (lease,)), KeptAlive)
+        with self._renewals.hurrying(asking[0]):
+            answer = await self._submit(asking)
         if not answer.ttls_ms[0]:
             raise LeaseNotFound(f"lease {lease:x} has expired or was revoked: grant a new one")
         return answer.ttls_ms[0] / 1000
@@ -462,6 +468,7 @@ class ClusterStore:
         for watch in self._watches.close():
             await watch.close()
         await self._link.close()
+        await self._renewals.close()
         await self._scope.close()
         await self.dialer.close()
 
@@ -654,6 +661,7 @@ class SnapshotStream:
                 return
             self._slices.append(response.data)
         self._pending.deadline = self._clock.monotonic() + self._timeout
+        self._pending.last_backlog = math.inf
         self._link.expect(self._pending)
 
     def _fail(self, _: Pending, failed: Failed | None) -> None:

@@ -86,6 +86,11 @@ class ChunkRouter(Protocol):
     def is_near(self, node: int) -> bool:
         """Return False if the node is known to be on another machine."""
 
+    @property
+    def moved_at(self) -> float:
+        """When a transfer that the link holds up has last advanced, by the loop's clock."""
+        return -math.inf
+
     async def close(self) -> None:
         """Close the connections."""
 
@@ -205,6 +210,11 @@ class NodeRouter(ChunkRouter):
         link = self._pool.link_to(self._addresses.get(node, ""))
         # Each is tried once, to find out.
         return link is None or link.is_near
+
+    @property
+    def moved_at(self) -> float:
+        """When a transfer that the link holds up has last advanced, by the loop's clock."""
+        return self._pool.progress.moved_at
 
     async def close(self) -> None:
         """Close the connections."""

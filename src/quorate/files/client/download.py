@@ -226,13 +226,15 @@ async def _read_extent(router: ChunkRouter, extent: Extent, start: int, end: int
             raise FileDamaged("a part of the file is damaged in all its copies")
         return answer.data[offset - first : needed]
 
-    return await _first_copy(read, ordered, router.timeout * HEDGE_SHARE)
+    return await _first_copy(read, ordered, router)
 
 
 async def _first_copy(
-    read: Callable[[int], Coroutine[Any, Any, memoryview]], nodes: Sequence[int], hedge: float
+    read: Callable[[int], Coroutine[Any, Any, memoryview]],
+    nodes: Sequence[int],
+    router: ChunkRouter,
 ) -> memoryview:
-    """Read from one node after the other, without waiting longer than `hedge` seconds for each.
+    """Read from one node after the other, and wait only a part of the timeout for each.
 
     A slow node is not given up: the others may be slower. Raises the last error.
     """
@@ -243,23 +245,26 @@ async def _first_copy(
     others: asyncio.Task[memoryview] | None = None
 
     def ask_others() -> None:
-        nonlocal others
-        others = asyncio.create_task(_first_copy(read, nodes[1:], hedge))
+        nonlocal others, timer
+        if (due := router.moved_at + hedge) > loop.time():
+            timer = loop.call_at(due, ask_others)  # a second copy would only share the full link
+            return
+        others = asyncio.create_task(_first_copy(read, nodes[1:], router))
         others.add_done_callback(stop_waiting)
 
     def stop_waiting(task: asyncio.Task[memoryview]) -> None:
         if not task.cancelled() and task.exception() is None and is_waiting:
             waiting.reschedule(0)
 
-    is_waiting = True
-    timer = asyncio.get_running_loop().call_later(hedge, ask_others)
+    is_waiting, loop, hedge = True, asyncio.get_running_loop(), router.timeout * HEDGE_SHARE
+    timer = loop.call_later(hedge, ask_others)
     try:
         with suppress(QuorateError, TimeoutError):
             async with asyncio.timeout(None) as waiting:
                 return await read(nodes[0])
         is_waiting = False
         timer.cancel()
-        return await (others or _first_copy(read, nodes[1:], hedge))
+        return await (others or _first_copy(read, nodes[1:], router))
     finally:
         is_waiting = False
         timer.cancel()

@@ -247,6 +247,8 @@ class Upload:
         await chunk.wait()
         now, tried, is_first = asyncio.get_running_loop().time, begun, True
         while len(chunk.holders) < chunk.enough:
+            # The time in which pieces were moving does not count.
+            begun, tried = (max(each, self._router.moved_at) for each in (begun, tried))
             has_time = 2 * now() - tried + RETRY_SECONDS < begun + self._router.timeout
             # A refusal may be old, but it does not pass within seconds.
             may_pass = is_first or isinstance(self._trouble, Unavailable)
@@ -300,7 +302,8 @@ class Upload:
         known = {*holders, *spares}
 
         def lacking() -> int:
-            is_hopeless = loop.time() >= until or isinstance(self._trouble, PermissionDenied)
+            is_late = loop.time() >= max(until, self._router.moved_at + self._router.timeout / 2)
+            is_hopeless = is_late or isinstance(self._trouble, PermissionDenied)
             return 0 if is_hopeless else max(chunk.enough - len(holders), 0)
 
         async def fill_up(spares: Sequence[int]) -> None:

@@ -724,7 +724,9 @@ class ClientRequests:
 
     def _close_watch(self, connection: Connection, request: CloseWatch) -> None:
         subscriber = self._watch_streams.number(connection)
-        if subscriber:
+        if not request.id:  # the client's receipt for a part of an answer
+            connection.moved_at = asyncio.get_running_loop().time()
+        elif subscriber:
             self._hub.close(subscriber, request.id)
 
     def members_changed(self) -> None:

@@ -36,6 +36,9 @@ CHECK_SECONDS = 5.0
 CLOSE_SECONDS = 1.0
 """How long a closed connection may take to send its queue."""
 
+RECEIPT_SECONDS = 0.2
+"""How often a connection confirms that a frame is still arriving."""
+
 JOIN_LIMIT = 256 * 1024
 """Up to this many bytes, one joined write is faster than a list of small ones."""
 
@@ -216,15 +219,18 @@ class Connection(asyncio.Protocol):
         "_lost",
         "_opened",
         "_reader",
+        "_receipt_at",
         "_timer",
         "_transport",
         "_waiters",
         "_writable",
+        "moved_at",
         "on_frames",
         "on_large",
         "on_lost",
         "on_writable",
         "path",
+        "receipt",
         "received_bytes",
         "sent_bytes",
     )
@@ -235,6 +241,12 @@ class Connection(asyncio.Protocol):
         self.on_writable: OnWritable = _ignore_writable
         self.on_large: OnLarge | None = None
         """Gets large frames, if it is set, which saves copies. They may also come as others do."""
+        self.receipt = b""
+        """Sent while a frame arrives slowly. Behind a proxy, the sender has no other way to see
+        that it advances."""
+        self._receipt_at = 0.0
+        self.moved_at = 0.0
+        """When the last receipt was sent or has come, by the loop's clock."""
         self.path = Path()
         self.received_bytes = 0
         self.sent_bytes = 0
@@ -435,7 +447,10 @@ class Connection(asyncio.Protocol):
             self.abort(error)
             return
         if frames:
+            self._receipt_at = 0.0
             self.on_frames(self, frames)
+        elif self.receipt:
+            self._confirm()
         if self.on_large is not None and self._reader.is_large:
             self._receive_large(self.on_large)
 
@@ -444,10 +459,26 @@ class Connection(asyncio.Protocol):
         transport = self._transport
         if transport is not None and self.is_open and is_on_tcp(transport):
             begin, size = self._reader.take_begun()
-            LargeFrame(self, transport, begin, size, on_large, self._count_received)
+
+            def done(frame: bytearray) -> None:
+                self._receipt_at = 0.0
+                on_large(frame)
+
+            LargeFrame(self, transport, begin, size, done, self._count_received)
 
     def _count_received(self, size: int) -> None:
         self.received_bytes += size
+        if self.receipt:
+            self._confirm()
+
+    def _confirm(self) -> None:
+        """Send a receipt for a part of a frame, if one is due."""
+        assert self._loop is not None
+        if (now := self._loop.time()) >= self._receipt_at:
+            if self._receipt_at and self._writable:
+                self.moved_at = now
+                self.send(self.receipt)
+            self._receipt_at = now + RECEIPT_SECONDS
 
     def pause_writing(self) -> None:
         """Note that the queue is over its high-water mark."""

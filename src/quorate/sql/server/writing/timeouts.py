@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.kv.commands import Refusal
+from quorate.runtime.transport.connection import Connection
 from quorate.sql.server.writing.rejections import LOCKED, STILL_THERE, Rejections
 from quorate.sql.server.writing.scheduler import Queued, Scheduler, State
 from quorate.sql.server.writing.waiters import InteractiveTransaction, Waiter
@@ -92,6 +93,9 @@ class IdleTimeout:
         transaction.timer = None
         if transaction is not self._scheduler.current or not transaction.is_idle:
             return
+        if isinstance(client := transaction.key[0], Connection):
+            # Its next statement, or its last result, may still be on a slow link.
+            transaction.idle_since = max(transaction.idle_since, client.moved_at)
         deadlines = [_deadline(transaction, each) for each in self._scheduler.queue]
         if self._scheduler.decisions:
             deadlines.append(transaction.idle_since + IDLE_SECONDS)

@@ -1,0 +1,45 @@
+"""The rule by which deadlines follow progress: time in a backlog does not count as waiting.
+
+A connection has a backlog while a ping is overdue, and other bytes keep coming: the ping is behind
+data that is moving. `SilenceDetector` finds that out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from typing import Final, Protocol
+
+BACKLOGS_MAX: Final = 2
+"""A call waits for so many backlogs after its deadline: one holds its request, and one its answer.
+
+Without a limit, other calls' data would keep a call alive that no node is going to answer."""
+
+
+class Overdue(Protocol):
+    """A call whose deadline has come."""
+
+    last_backlog: float
+    """The last backlog that it waits for. It is infinite until its first deadline."""
+
+
+class Progress:
+    """The backlogs of some connections, whose calls may wait for `timeout` seconds."""
+
+    def __init__(self, timeout: float) -> None:
+        self.moved_at = -math.inf
+        """When a backlog has last advanced, by the loop's clock."""
+        self.backlogs = 0
+        """How many have ended."""
+        self._timeout = timeout
+
+    def note(self) -> None:
+        """Note that a backlog has advanced."""
+        self.moved_at = asyncio.get_running_loop().time()
+
+    def extension(self, call: Overdue) -> float:
+        """Return how many more seconds a call gets. With 0 or less, it ends."""
+        call.last_backlog = min(call.last_backlog, self.backlogs + BACKLOGS_MAX)
+        if self.backlogs > call.last_backlog:
+            return 0.0
+        return self.moved_at + self._timeout - asyncio.get_running_loop().time()

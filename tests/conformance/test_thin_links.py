@@ -1,0 +1,205 @@
+"""Every kind of data on a link that is thin or long: slow is not dead."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
+from random import Random
+
+import pytest
+
+from quorate import AsyncClient, OutcomeUnknown, Unavailable
+from quorate.kv.requests import AskLeases
+from quorate.simulation.scheduler import MILLISECOND
+
+from .cluster import ROOT, Cluster, within
+from .kinds import Kind, every_kind
+from .kinds.databases import DATABASE
+from .kinds.files import FILES
+from .test_clients import FAILOVER_SECONDS
+from .test_one_address import Laptop, use
+
+MEGABYTE = Random(1).randbytes(1_000_000) + b"!"
+THIN_MBIT = 0.5
+"""A megabyte takes 16 seconds, and a call may take 10."""
+
+
+def shape(cluster: Cluster, mbit: float, round_trip_ms: int, name: str = "clients") -> None:
+    cluster.world.network.shape(name, mbit, delay_ns=round_trip_ms * MILLISECOND // 2)
+
+
+@asynccontextmanager
+async def undisturbed(cluster: Cluster, *clients: AsyncClient) -> AsyncIterator[None]:
+    """Fail if the body causes an election, or costs one of the clients a lock."""
+    store = cluster.store(clients[0])
+    held = [await each.lock(f"lock{at}", ttl=5).acquire() for at, each in enumerate(clients)]
+    term = (await store.status()).term
+    yield
+    await asyncio.sleep(5)
+    assert not any(each.lost for each in held)
+    assert (await store.status()).term == term
+
+
+@pytest.mark.slow
+@every_kind
+@pytest.mark.parametrize("is_tunneled", [False, True], ids=["direct", "tunneled"])
+def test_a_far_client_does_its_largest_write(kind: Kind, *, is_tunneled: bool) -> None:
+    async def test(cluster: Cluster) -> None:
+        await cluster.replicated(cluster.client())
+        shape(cluster, 5, 400)
+        new = Laptop(cluster, *cluster.nodes).client if is_tunneled else cluster.client
+        client, large = new(), Random(1).randbytes(kind.largest_bytes - 1) + b"!"
+        await use(kind, client)
+        async with undisturbed(cluster, client, new()):
+            await kind.write(client, "large", large)
+            assert await kind.read(client, "large") == large
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+@every_kind
+def test_the_largest_write_between_far_nodes_causes_no_election(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client(timeout=120)
+        await kind.write(client, "shop", b"old")
+        for node in cluster.nodes:
+            shape(cluster, 5, 200, node.name)  # a packet passes two such links
+        await asyncio.sleep(10)
+        large = Random(1).randbytes(kind.largest_bytes - 1) + b"!"
+        async with undisturbed(cluster, client, cluster.client()):
+            await kind.write(client, "shop", large)
+            assert await kind.read(client, "shop") == large
+
+    Cluster().run(test)
+
+
+@every_kind
+def test_a_transfer_that_advances_outlasts_the_timeout(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client()
+        await kind.write(client, "shop", b"old")
+        shape(cluster, THIN_MBIT, 50)
+        link = cluster.world.network.uplinks["clients"]
+        async with undisturbed(cluster, client):
+            await kind.write(client, "shop", MEGABYTE)
+            assert await kind.read(client, "shop") == MEGABYTE
+        if kind is FILES:
+            assert link.inward.carried_bytes < 1.5 * len(MEGABYTE), "two copies were read"
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+def test_watches_consumers_and_queues_get_large_values() -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client()
+        await client.kv.put("key", MEGABYTE)
+        await client.queue("jobs").put(MEGABYTE)
+        await client.topic("news").send(MEGABYTE)
+        shape(cluster, THIN_MBIT, 50)
+        async with undisturbed(cluster, client):
+            async with client.kv.watch("key", from_revision=1) as events:
+                assert (await anext(events)).kv.value == MEGABYTE
+            async with client.queue("jobs").take() as job:
+                assert job.value == MEGABYTE
+            async with aclosing(client.topic("news").consume(group="readers")) as messages:
+                assert (await anext(messages)).value == MEGABYTE
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+@every_kind
+def test_a_transfer_that_stops_is_given_up(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client()
+        await kind.write(client, "shop", MEGABYTE)
+        shape(cluster, THIN_MBIT, 50)
+        reading = asyncio.ensure_future(kind.read(client, "shop"))
+        await asyncio.sleep(12)
+        cluster.freeze(*cluster.nodes)
+        # What is on its way still arrives.
+        with within(16), pytest.raises((Unavailable, OutcomeUnknown)):
+            await reading
+            await kind.read(client, "shop")
+
+    Cluster().run(test)
+
+
+def test_a_call_that_only_waits_ends_beside_transfers() -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client(timeout=3)
+        await client.kv.put("key", MEGABYTE[:100_000])
+        shape(cluster, THIN_MBIT, 50)
+        leader = await cluster.leader_of("store")
+        leader.node._parts.requests._handlers[AskLeases] = lambda *_: None
+
+        async def read() -> None:
+            while True:
+                await client.kv.get("key")
+
+        readers = [asyncio.ensure_future(read()), asyncio.ensure_future(read())]
+        with within(20), pytest.raises(Unavailable):
+            await cluster.store(client).leases()
+        assert not any(each.done() for each in readers)
+        for each in readers:
+            each.cancel()
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+@every_kind
+def test_a_far_client_leaves_a_frozen_leader(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        shape(cluster, 5, 400)
+        client = cluster.client(timeout=20)
+        await kind.write(client, "shop", b"old")
+        cluster.freeze(await cluster.leader_of(kind.service))
+        with within(2 * FAILOVER_SECONDS):
+            await kind.write(client, "shop", b"new")
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+@every_kind
+def test_connecting_gets_the_callers_timeout(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        await kind.write(cluster.client(), "shop", b"old")
+        await cluster.enable_accounts()
+        shape(cluster, 5, 2_500)
+        assert await kind.read(cluster.client(timeout=60, login=ROOT), "shop") == b"old"
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+def test_a_transaction_is_not_idle_while_its_data_moves() -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client()
+        other = cluster.client(timeout=120)
+        await DATABASE.write(client, "shop", b"old")
+        shape(cluster, THIN_MBIT, 50)
+        async with client.database("shop").transaction() as transaction:
+            await transaction.execute("UPDATE item SET value = x'00'")
+            waiting = asyncio.ensure_future(DATABASE.write(other, "shop", b"new"))
+            await transaction.execute("UPDATE item SET value = ?", [MEGABYTE])
+            assert (await transaction.execute("SELECT value FROM item")).scalar() == MEGABYTE
+        await waiting
+
+    Cluster().run(test)
+
+
+def test_a_small_map_is_counted_in_few_round_trips() -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client()
+        await client.map("flags").put("dark", b"on")
+        await client.map("flags").count()
+        shape(cluster, 1000, 1000)
+        with within(2.5):
+            assert await client.map("flags").count() == 1
+
+    Cluster().run(test)
