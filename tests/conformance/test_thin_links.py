@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from random import Random
 
 import pytest
 
-from quorate import AsyncClient, OutcomeUnknown, Unavailable
+from quorate import AsyncClient, Unavailable
 from quorate.kv.requests import AskLeases
 from quorate.simulation.scheduler import MILLISECOND
 
@@ -120,9 +120,10 @@ def test_a_transfer_that_stops_is_given_up(kind: Kind) -> None:
         reading = asyncio.ensure_future(kind.read(client, "shop"))
         await asyncio.sleep(12)
         cluster.freeze(*cluster.nodes)
-        # What is on its way still arrives.
-        with within(16), pytest.raises((Unavailable, OutcomeUnknown)):
+        # What is on its way still arrives, and may complete this read.
+        with within(20), suppress(Unavailable):
             await reading
+        with within(20), pytest.raises(Unavailable):
             await kind.read(client, "shop")
 
     Cluster().run(test)

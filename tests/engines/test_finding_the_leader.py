@@ -28,7 +28,6 @@ class Line:
     def __init__(self, address: str, on_frames: Any, on_lost: Any) -> None:
         self.address = address
         self.is_open = True
-        self.received_bytes = 0
         self.path = Path(address)
         self._on_frames = on_frames
         self._on_lost = on_lost

@@ -11,9 +11,10 @@ from typing import Any, Final
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.cluster.probe import probe
 from quorate.errors import QuorateError, UnsupportedByEngine
-from quorate.runtime.transport.tls import TlsConfig
+from quorate.runtime.transport.dialer import Dialer
 from quorate.store.health import DISK_FULL, STORE, ClusterHealth, NodeHealth
 
+PROBE_SECONDS: Final = 5.0
 POLL_SECONDS: Final = 0.5
 """A node that still lacks after this time what the leader had committed before is behind."""
 
@@ -84,14 +85,14 @@ def _when(unix_ms: int) -> str:
 
 
 async def describe_health(
-    nodes: Sequence[Mapping[str, Any]], cluster_id: int, tls: TlsConfig | None
+    nodes: Sequence[Mapping[str, Any]], cluster_id: int, dialer: Dialer
 ) -> list[str]:
     """Return a text for each node, whose rows `quorate status` has asked for a moment ago."""
     committed = max((node["commit_index"] for node in nodes), default=0)
     late = [node for node in nodes if node["version"] and node["applied_index"] < committed]
     if late:
         await asyncio.sleep(POLL_SECONDS)
-    applied = await asyncio.gather(*(_applied(node, cluster_id, tls) for node in late))
+    applied = await asyncio.gather(*(_applied(node, cluster_id, dialer) for node in late))
     missing = {node["id"]: committed - index for node, index in zip(late, applied, strict=True)}
     return [_health(node, missing.get(node["id"], 0)) for node in nodes]
 
@@ -110,8 +111,9 @@ def _health(node: Mapping[str, Any], missing: int) -> str:
     return "; ".join(troubles) or "healthy"
 
 
-async def _applied(node: Mapping[str, Any], cluster_id: int, tls: TlsConfig | None) -> int:
+async def _applied(node: Mapping[str, Any], cluster_id: int, dialer: Dialer) -> int:
     try:
-        return (await probe(node["address"], cluster_id, tls=tls)).applied_index
+        status = await probe(node["address"], cluster_id, dialer=dialer, patience=PROBE_SECONDS)
     except (QuorateError, OSError):
         return int(node["applied_index"])
+    return status.applied_index

@@ -15,7 +15,6 @@ from quorate.cli.options import (
     add_commands,
     add_connection,
     new_parser,
-    tls_of,
 )
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.cluster.probe import probe
@@ -169,7 +168,7 @@ async def _transfer(store: ClusterStore, arguments: argparse.Namespace) -> int:
             f"promote {member.name} first"
         )
     try:
-        status = await probe(member.address, 0, tls=tls_of(arguments))
+        status = await probe(member.address, 0, dialer=store.dialer, patience=arguments.timeout)
     except (QuorateError, OSError) as error:
         raise Unavailable(f"{member.name} can't become the leader now: {error}") from error
     if not status.healthy:
@@ -212,7 +211,7 @@ async def _caught_up(
     leader = await store.status()
     try:
         async with asyncio.timeout(arguments.timeout):
-            while await _applied(member, leader.cluster_id, arguments) < leader.commit_index:  # noqa: ASYNC110  polls another process
+            while await _applied(store, member, arguments.timeout) < leader.commit_index:  # noqa: ASYNC110  polls another process
                 await asyncio.sleep(0.05)
     except TimeoutError:
         raise Unavailable(
@@ -221,9 +220,11 @@ async def _caught_up(
         ) from None
 
 
-async def _applied(member: MemberStatus, cluster_id: int, arguments: argparse.Namespace) -> int:
+async def _applied(store: ClusterStore, member: MemberStatus, patience: float) -> int:
     try:
-        return (await probe(member.address, cluster_id, tls=tls_of(arguments))).applied_index
+        return (
+            await probe(member.address, 0, dialer=store.dialer, patience=patience)
+        ).applied_index
     except (QuorateError, OSError):
         return 0
 

@@ -18,7 +18,7 @@ import msgspec
 from quorate.cli.connection import cluster_store, with_client
 from quorate.cli.exit_codes import EXIT_UNAVAILABLE
 from quorate.cli.health import describe_data, describe_health, health_of
-from quorate.cli.options import add_connection, new_parser, tls_of
+from quorate.cli.options import add_connection, new_parser
 from quorate.client.async_client import AsyncClient
 from quorate.dht.home import HOME, home_in
 from quorate.engines.cluster import ClusterStore
@@ -52,18 +52,23 @@ async def _status(client: AsyncClient, arguments: argparse.Namespace) -> int:
         raise UnsupportedByEngine(
             f"{client.url} has no nodes to show: only quorate:// has a status"
         )
-    members = await _members(store, arguments, until)
-    asked = (_node(member, members.cluster_id, arguments) for member in members.members)
+    patience = arguments.timeout / 3  # a frozen node may be waited for in each of three steps
+    members = await _members(store, patience, until)
+    asked = (_node(store, member, members.cluster_id, patience) for member in members.members)
     nodes, (data, unknown) = await asyncio.gather(asyncio.gather(*asked), _data(store, until))
-    healths = await describe_health(nodes, members.cluster_id, tls_of(arguments))
+    healths = await describe_health(nodes, members.cluster_id, store.dialer)
     for node, health in zip(nodes, healths, strict=True):
         node["health"] = health
+    reaches_leader = any(node["role"] == "leader" for node in nodes)
+    # A leader that answers only the other nodes leads all the same.
+    hidden = {int(node["id"], 16) for node in nodes if not node["version"]}
+    hidden &= {each.id for each in data.nodes if each.up} if data else set()
+    has_leader = reaches_leader or any(node["leader"] in hidden for node in nodes)
     _mark_cut_off(nodes, data)
     _mark_surveyed(nodes, data)
-    has_leader = any(node["role"] == "leader" for node in nodes)
     # Without a leader, nobody knows whether the list is complete, and the client would wait.
-    databases = await _databases(client, until) if has_leader else []
-    move = await _move(store, until) if has_leader else ""
+    databases = await _databases(client, until) if reaches_leader else []
+    move = await _move(store, until) if reaches_leader else ""
     if arguments.json:
         whole = {"cluster_id": f"{members.cluster_id:x}", "nodes": nodes, "databases": databases}
         print(json.dumps({**whole, "health": data and _document(data)}))
@@ -73,6 +78,7 @@ async def _status(client: AsyncClient, arguments: argparse.Namespace) -> int:
             print(
                 f"  {node['name']:<12} {node['address']:<22} {node['role']:<10} "
                 f"term {node['term']:<4} commit {node['commit_index']:<9} {node['health']}"
+                + (" (reached through another address)" if node["detoured"] else "")
             )
         for database in databases:
             leader = database["leader"] or "unknown"
@@ -106,11 +112,13 @@ def _mark_cut_off(nodes: list[dict[str, Any]], health: ClusterHealth | None) -> 
 
 
 def _mark_surveyed(nodes: list[dict[str, Any]], health: ClusterHealth | None) -> None:
-    """Mark the nodes in which the survey has found damage, broken links or a wrong clock."""
+    """Mark the nodes that only others reach, or that have damage, cut links or a wrong clock."""
     surveyed = {each.name: each for each in health.nodes} if health else {}
     for node in nodes:
         if (found := surveyed.get(node["name"])) is None:
             continue
+        if found.up and not node["version"]:
+            node["health"] = "UNREACHABLE from here, but up"
         troubles = ["DAMAGED"] if found.damaged else []
         troubles += [f"CUT OFF from {', '.join(found.unreached)}"] if found.unreached else []
         troubles += [f"CLOCK {found.clock_skew}"] if found.clock_skew else []
@@ -161,13 +169,10 @@ async def _move(store: ClusterStore, until: float) -> str:
     return trouble and f"the maps are not accepting writes: {trouble}"
 
 
-async def _members(store: ClusterStore, arguments: argparse.Namespace, until: float) -> Members:
+async def _members(store: ClusterStore, patience: float, until: float) -> Members:
     """Return the members that one of the nodes knows, if possible one that knows the leader."""
     asked = await asyncio.gather(
-        *(
-            members_at(address, tls=tls_of(arguments), patience=_probe_timeout(arguments))
-            for address in store.addresses
-        ),
+        *(members_at(each, dialer=store.dialer, patience=patience) for each in store.addresses),
         return_exceptions=True,
     )
     found = [answer for answer in asked if isinstance(answer, Members)]
@@ -181,13 +186,8 @@ async def _members(store: ClusterStore, arguments: argparse.Namespace, until: fl
         raise Unavailable(store.explain()) from None
 
 
-def _probe_timeout(arguments: argparse.Namespace) -> float:
-    """Return how long to wait for one node. A frozen one is waited for in each of three steps."""
-    return min(1.0, float(arguments.timeout) / 3)
-
-
 async def _node(
-    member: MemberStatus, cluster_id: int, arguments: argparse.Namespace
+    store: ClusterStore, member: MemberStatus, cluster_id: int, patience: float
 ) -> dict[str, Any]:
     row: dict[str, Any] = {
         "name": member.name,
@@ -203,15 +203,15 @@ async def _node(
         "version": "",
         "store_bytes": 0,
         "quota_bytes": 0,
+        "detoured": False,
     }
     try:
-        status = await probe(
-            member.address, cluster_id, tls=tls_of(arguments), patience=_probe_timeout(arguments)
-        )
+        status = await probe(member.address, cluster_id, dialer=store.dialer, patience=patience)
     except (QuorateError, OSError):
         return row
     found = msgspec.structs.asdict(status)
     row.update({key: found[key] for key in row if key in found and key not in ("id", "name")})
+    row["detoured"] = store.dialer.is_detoured(member.address)
     if member.part == "learner":
         row["role"] = "learner"
     return row

@@ -7,6 +7,7 @@ import socket
 import ssl
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -22,7 +23,7 @@ from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import Credentials
 
 ABOUT: Final = "nodes"
-PROBE_TIMEOUT_SECONDS: Final = 2.0
+PROBE_TIMEOUT_SECONDS: Final = 3.0
 CLOCK_SECONDS: Final = 1.0
 CLOCK_MAX_SECONDS: Final = 60.0
 NEARLY_FULL: Final = 0.8
@@ -35,6 +36,8 @@ class Answer(msgspec.Struct, frozen=True):
     ahead_seconds: float
     within_seconds: float
     """How exact `ahead_seconds` is."""
+    entry: str
+    """The address that was dialed."""
 
 
 async def examine_nodes(
@@ -52,10 +55,12 @@ async def examine_nodes(
     expect answers. With accounts, nodes name the others only to those with `credentials`.
     `empty_id` is given if that node has no data: its id, or 0 if it joins and gets one.
     """
-    members = await _members(addresses, tls, credentials)
+    seeds, members = addresses, await _members(addresses, tls, credentials)
     addresses = {each.name: each.address for each in members} or addresses
     others = {name: address for name, address in addresses.items() if runs or name != own}
-    asked = await asyncio.gather(*(_ask(name, at, tls) for name, at in others.items()))
+    # A client may go through other nodes, but a node has to reach each by itself.
+    entries = () if own else tuple(seeds.values())
+    asked = await asyncio.gather(*(_ask(name, at, tls, entries) for name, at in others.items()))
     findings = [each for found, _ in asked for each in found]
     answers = {
         name: answer for name, (_, answer) in zip(others, asked, strict=True) if answer is not None
@@ -71,7 +76,7 @@ async def examine_nodes(
         able = [name for name, answer in answers.items() if answer.status.services]
         # A node without a leader may be cut off, and would find everything unavailable.
         if reporter := max(able, key=lambda name: answers[name].status.leader != 0, default=""):
-            findings += await examine_data(others[reporter], tls, credentials)
+            findings += await examine_data(answers[reporter].entry, tls, credentials)
     elif runs:
         advice = "start the nodes, or check the address"
         findings.append(problem(ABOUT, "no node answers, so the cluster can't be used", advice))
@@ -85,7 +90,10 @@ async def _members(
 ) -> Sequence[MemberStatus]:
     """Return the members that one of the nodes knows; none if no node tells them."""
     asked = await asyncio.gather(
-        *(members_at(address, tls=tls, credentials=credentials) for address in addresses.values()),
+        *(
+            members_at(address, tls=tls, credentials=credentials, patience=PROBE_TIMEOUT_SECONDS)
+            for address in addresses.values()
+        ),
         return_exceptions=True,
     )
     for answer in asked:
@@ -105,23 +113,33 @@ def _check_empty(name: str, node: int, statuses: Sequence[Status]) -> list[Findi
 
 
 async def _ask(
-    name: str, address: str, tls: TlsConfig | None
+    name: str, address: str, tls: TlsConfig | None, entries: Sequence[str]
 ) -> tuple[list[Finding], Answer | None]:
-    """Connect to a node, and ask how it is."""
+    """Connect to a node, directly or else through one of the `entries`, and ask how it is."""
     where = address if name == address else f"{name} at {address}"
     try:
         end = await _connect(address, tls)
-        start, clock = time.perf_counter(), time.time()
-        status = await probe(address, 0, tls=tls, patience=PROBE_TIMEOUT_SECONDS)
+        answer = await _answer(address, address, tls)
     except (QuorateError, OSError) as error:
+        for entry in entries if address not in entries else ():
+            with suppress(QuorateError):
+                answer = await _answer(address, entry, tls)
+                if answer.status.name == name:
+                    return [_check_health(f"{where} (through {entry})", answer.status)], answer
         return [_unreachable(where, address, error)], None
-    took = time.perf_counter() - start
-    ahead = status.time_ms / 1000 - clock - took / 2 if status.time_ms else 0.0
-    findings = [_check_health(where, status)]
+    findings = [_check_health(where, answer.status)]
     # One that is good for long is not worth a line for each node.
     if end is not None and (expiry := check_end(end, f"that of {where}")).advice:
         findings.append(expiry)
-    return findings, Answer(status, ahead, took / 2)
+    return findings, answer
+
+
+async def _answer(address: str, entry: str, tls: TlsConfig | None) -> Answer:
+    start, clock = time.perf_counter(), time.time()
+    status = await probe(entry, 0, tls=tls, wanted=address, patience=PROBE_TIMEOUT_SECONDS)
+    took = time.perf_counter() - start
+    ahead = status.time_ms / 1000 - clock - took / 2 if status.time_ms else 0.0
+    return Answer(status, ahead, took / 2, entry)
 
 
 async def _connect(address: str, tls: TlsConfig | None) -> float | None:

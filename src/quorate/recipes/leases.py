@@ -17,7 +17,6 @@ import logging
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from contextlib import suppress
 from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary

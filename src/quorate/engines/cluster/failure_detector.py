@@ -13,7 +13,7 @@ from typing import Final
 
 from quorate.engines.cluster.progress import Progress
 from quorate.errors import QuorateError
-from quorate.kv.requests import AskStatus, encode
+from quorate.kv.requests import AskStatus, Status, encode
 from quorate.runtime.concurrency.idle_timer import IdleTimer
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.transport.connection import Connection, ignore_frames, ignore_loss
@@ -34,8 +34,7 @@ PING: Final = encode(AskStatus(0))
 class SilenceDetector:
     """Watches one connection, and calls `on_silent` when its node counts as frozen.
 
-    `waiting` has the ids of the unanswered requests. `owes` tells if any of them is due. The owner
-    reports the answers to pings, which are those of the type `Status` with the id 0.
+    `waiting` has the ids of the unanswered requests. `owes` tells if any of them is due.
     """
 
     def __init__(  # noqa: PLR0913  the connection, a way to make another, and its owner's state
@@ -85,8 +84,10 @@ class SilenceDetector:
             self._received = self._connection.received_bytes
             self._timer.start()
 
-    def ping_answered(self) -> None:
-        """Note that the node has read all that was sent before the ping."""
+    def unclaimed(self, answer: object) -> None:
+        """Take an answer that no call waits for. That to a ping ends a backlog."""
+        if type(answer) is not Status or answer.id:
+            return
         if self._has_backlog:
             self._progress.backlogs += 1
             self._progress.note()
@@ -108,16 +109,16 @@ class SilenceDetector:
 
     def _look_for_backlog(self, *, has_heard: bool) -> None:
         watched, self._watched = self._watched, self._last_request
+        # A busy connection on which all calls are quick needs no ping.
+        is_late = watched == self._last_request or watched in self._waiting
         was_answered, self._was_answered = self._was_answered, False
         if self._ping_ticks is not None:
             self._ping_ticks += 1
             if has_heard and self._ping_ticks > self._trip_ticks:
                 self._has_backlog = True
                 self._progress.note()
-        elif has_heard and not was_answered:
-            # A busy connection on which all calls are quick needs no ping.
-            if watched == self._last_request or watched in self._waiting:
-                self._ping()
+        elif has_heard and is_late and not was_answered:
+            self._ping()
 
     def _ping(self) -> None:
         self._connection.send(PING)

@@ -36,7 +36,6 @@ from quorate.kv.requests import (
     Members,
     Response,
     ShowToken,
-    Status,
     WatchEvents,
     decode_response,
     encode,
@@ -148,7 +147,6 @@ class LeaderLink:
         self._refused: HandshakeRefused | None = None
         self._troubles: dict[str, str] = {}
         """Why each address could not be reached the last time."""
-        self._heard_at = self._heard_bytes = 0
         self.state: ServerConnection = ServerConnection(", ".join(self._seeds))
         self.direct_line: DirectLine = DirectLine(dialer, decode_response, login)
         self.cluster_id = 0
@@ -168,13 +166,9 @@ class LeaderLink:
         return self._connection is not None
 
     @property
-    def silence(self) -> float:
-        """How long the node has sent nothing, in seconds; 0 without a connection."""
-        if self._connection is None:
-            return 0.0
-        if self._connection.received_bytes != self._heard_bytes:  # a large frame is arriving
-            self._note_bytes(self._connection)
-        return (self._clock.monotonic() - self._heard_at) / SECOND
+    def received_bytes(self) -> int:
+        """How much the node has sent on the connection; 0 without one."""
+        return 0 if self._connection is None else self._connection.received_bytes
 
     @property
     def round_trip(self) -> float:
@@ -291,9 +285,6 @@ class LeaderLink:
         payload = pending.payload(pending.id)
         self._connection.send(payload)
         self._detector.sent(pending.id, len(payload))
-
-    def _note_bytes(self, connection: Connection) -> None:
-        self._heard_at, self._heard_bytes = self._clock.monotonic(), connection.received_bytes
 
     def _is_owed(self) -> bool:
         return any(pending.sent and pending.deadline != NEVER for pending in self._pending.values())
@@ -450,7 +441,6 @@ class LeaderLink:
     def _adopt(self, connection: Connection) -> None:
         self._connection = connection
         self._connecting = False
-        self._note_bytes(connection)
         self._silent = ""
         self._detector = SilenceDetector(
             connection,
@@ -488,7 +478,6 @@ class LeaderLink:
             if self._candidate is not None and connection is self._candidate[0]:
                 self._on_candidate_frames(frames, self._candidate[1])
             return
-        self._note_bytes(connection)
         for frame in frames:
             try:
                 response = decode_response(frame)
@@ -505,8 +494,8 @@ class LeaderLink:
                 return
             pending = self._pending.pop(response.id, None)
             if pending is None:
-                if type(response) is Status and not response.id and self._detector is not None:
-                    self._detector.ping_answered()
+                assert self._detector is not None
+                self._detector.unclaimed(response)
             elif type(response) is Failed:
                 pending.fail(pending, response)
             else:

@@ -20,7 +20,7 @@ from quorate.errors import (
     TransportError,
 )
 from quorate.kv.refusals import error_of
-from quorate.kv.requests import CloseWatch, Failed, Members, Status, encode
+from quorate.kv.requests import CloseWatch, Failed, Members, encode
 from quorate.runtime.concurrency.tasks import TaskScope, result_of
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
@@ -251,8 +251,8 @@ class NodeLink:
         attempt = self._waiting.pop(answer.id, None)
         if attempt is not None:
             attempt.on_answer(answer)
-        elif type(answer) is Status and not answer.id and self._silence is not None:
-            self._silence.ping_answered()
+        elif self._silence is not None:
+            self._silence.unclaimed(answer)
 
     def _on_lost(self, _: Connection, error: TransportError) -> None:
         self.direct_line.drop()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
@@ -65,7 +66,6 @@ class Pathfinder(Dialer):
         self._down_until: dict[str, float] = {}
         self._took: dict[str, float] = {}
         """How long the last handshake with each node took; with "", the last of all."""
-        self._overdue: dict[str, asyncio.Task[Outcome]] = {}
 
     async def dial(
         self, address: str, hello: Hello, *, on_frames: OnFrames, on_lost: OnLost
@@ -79,23 +79,23 @@ class Pathfinder(Dialer):
         began, race = now(), self._scope.spawn(self._race(address, hello), "dial")
         try:
             while not race.done() and (left := began + self._patience(address) - now()) > 0:
-                await asyncio.wait((race,), timeout=left)
+                await _wait_for_one(left, race)
         except BaseException:
             race.add_done_callback(_discard)
             race.cancel()
             raise
         if not race.done():
             race.add_done_callback(_discard)
-            if (earlier := self._overdue.setdefault(address, race)) is race or earlier.done():
-                self._overdue[address] = race
-            else:
-                race.cancel()
             raise no_answer(address, round(now() - began, 1)) from TimeoutError()
         outcome = Unavailable(CLIENT_CLOSED) if race.cancelled() else race.result()
         if isinstance(outcome, QuorateError):
             raise outcome
         outcome[0].on_frames, outcome[0].on_lost = on_frames, on_lost
         return outcome
+
+    def is_detoured(self, address: str) -> bool:
+        """Return True if a node was last reached at another address than its own."""
+        return address in self._detour_until
 
     async def close(self) -> None:
         """End the attempts that are still running."""
@@ -127,7 +127,7 @@ class Pathfinder(Dialer):
                 if not (running := [each for each in tries.values() if not each.done()]):
                     break
                 head_start = HEAD_START_SECONDS + self._took.get("", 0.0) if paths else None
-                await asyncio.wait(running, timeout=head_start, return_when=asyncio.FIRST_COMPLETED)
+                await _wait_for_one(head_start, *running)
         finally:
             for each in tries.values():
                 if each is not winner:
@@ -165,6 +165,16 @@ class Pathfinder(Dialer):
             return Unavailable(f"{at} does not lead to {address}")
         self._took[address] = self._took[""] = now() - began
         return connection, welcome
+
+
+async def _wait_for_one(seconds: float | None, *attempts: asyncio.Task[Outcome]) -> None:
+    """Wait until one of some attempts has ended, or the time is over."""
+    ended = asyncio.Event()
+    for each in attempts:
+        each.add_done_callback(lambda _: ended.set())
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await ended.wait()
 
 
 def _has_won(attempt: asyncio.Task[Outcome]) -> bool:

@@ -1,4 +1,9 @@
-"""Asks one node for its status, metrics, members or data, even if it is not the leader."""
+"""Asks one node for its status, metrics, members or data, even if it is not the leader.
+
+Each function raises the node's refusal, for example if accounts are enabled, and a TransportError
+or Unavailable if the node does not answer within `patience` seconds. With a client's `dialer`
+instead of `tls`, it also reaches the node through others.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +17,7 @@ import msgspec
 from quorate.engines.cluster.login import Login
 from quorate.engines.cluster.node_link import NodeLink
 from quorate.engines.cluster.pool import log_failure
-from quorate.errors import Unavailable, UnsupportedByEngine
+from quorate.errors import UnsupportedByEngine
 from quorate.kv.commands import Refusal
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import (
@@ -34,7 +39,7 @@ from quorate.kv.requests import (
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.real.ports import real_ports
-from quorate.runtime.transport.dialer import Dialer
+from quorate.runtime.transport.dialer import Dialer, no_answer
 from quorate.runtime.transport.handshake import (
     ANY_NODE_LOGIN,
     FOR_OTHERS,
@@ -65,10 +70,16 @@ _decode: Final = msgspec.msgpack.Decoder(
 
 
 async def probe(
-    address: str, cluster_id: int, *, tls: TlsConfig | None = None, patience: float = 1.0
+    address: str,
+    cluster_id: int,
+    *,
+    tls: TlsConfig | None = None,
+    dialer: Dialer | None = None,
+    wanted: str = "",
+    patience: float = 1.0,
 ) -> Status:
-    """Return a node's status; raises a TransportError or Unavailable after `patience` seconds."""
-    async with _connected(address, cluster_id, tls, patience) as node:
+    """Return a node's status, or through that node the status of the `wanted` member."""
+    async with _connected(address, cluster_id, dialer or tls, patience, wanted=wanted) as node:
         status = await node.ask(AskStatus)
         assert isinstance(status, Status)
         return status
@@ -86,8 +97,7 @@ async def metrics_at(
 
     For example `{"quorate_term": 3.0, 'quorate_database_is_leader{database="shop"}': 1.0}`.
 
-    Raises UnsupportedByEngine if the node's release is too old to answer, Unauthenticated for wrong
-    credentials, and a TransportError or Unavailable after `patience` seconds.
+    Raises UnsupportedByEngine if the node's release is too old to answer.
     """
     async with _connected(address, cluster_id, tls, patience, credentials) as node:
         answer = await node.ask(lambda request: AskStatus(request, metrics=True))
@@ -107,10 +117,7 @@ async def health_at(
     credentials: Credentials | None,
     timeout: float,  # noqa: ASYNC109  as in the other probes
 ) -> ClusterHealth:
-    """Return the cluster's health as one node finds it, whose `Status` must name `services`.
-
-    Raises the node's refusal, and a TransportError or Unavailable after `timeout` seconds.
-    """
+    """Return the cluster's health as one node finds it, whose `Status` must name `services`."""
     async with _connected(address, 0, tls, timeout, credentials) as node:
         report = await node.ask(AskHealth)
         assert isinstance(report, HealthReport)
@@ -121,15 +128,12 @@ async def members_at(
     address: str,
     *,
     tls: TlsConfig | None = None,
+    dialer: Dialer | None = None,
     credentials: Credentials | None = None,
     patience: float = 1.0,
 ) -> Members:
-    """Return the cluster's members as a node knows them. This needs no leader.
-
-    Raises the node's refusal, for example if accounts are enabled, and a TransportError or
-    Unavailable when it does not answer within `patience` seconds.
-    """
-    async with _connected(address, 0, tls, patience, credentials) as node:
+    """Return the cluster's members as a node knows them. This needs no leader."""
+    async with _connected(address, 0, dialer or tls, patience, credentials) as node:
         members = await node.ask(AskMembers)
         assert isinstance(members, Members)
         return members
@@ -138,11 +142,7 @@ async def members_at(
 async def gossip_at(
     address: str, *, tls: TlsConfig | None = None, patience: float = 1.0
 ) -> GossipMembers:
-    """Return the members that a node sees through gossip. This needs no leader.
-
-    Raises the node's refusal, for example if accounts are enabled, and a TransportError or
-    Unavailable when it does not answer within `patience` seconds.
-    """
+    """Return the members that a node sees through gossip. This needs no leader."""
     async with _connected(address, 0, tls, patience) as node:
         members = await node.ask(AskGossip)
         assert isinstance(members, GossipMembers)
@@ -157,11 +157,7 @@ async def read_at(
     tls: TlsConfig | None = None,
     patience: float = 3.0,
 ) -> RangeResult:
-    """Return a range as one node has it, which may be stale.
-
-    Raises the node's refusal, for example if accounts are enabled, and a TransportError or
-    Unavailable when it does not answer within `patience` seconds.
-    """
+    """Return a range as one node has it, which may be stale."""
     async with _connected(address, cluster_id, tls, patience) as node:
         answer = await node.ask(lambda request: ReadAll(request, ReadConsistency.STALE, (query,)))
         assert isinstance(answer, ReadDone)
@@ -176,16 +172,18 @@ async def read_at(
 async def _connected(
     address: str,
     cluster_id: int,
-    tls: TlsConfig | None,
+    dialer: Dialer | TlsConfig | None,
     patience: float,
     credentials: Credentials | None = None,
+    *,
+    wanted: str = "",
 ) -> AsyncIterator[NodeLink]:
-    dialer = Dialer(
-        RealNetwork(),
-        ReloadingContext.for_client(tls) if tls else None,
-        ConnectionLimits(frame_bytes=FRAME_BYTES_MAX, handshake_seconds=patience),
-    )
-    hello = Hello(PROTOCOL_VERSION, Role.CLIENT, cluster_id, features=FOR_OTHERS | ANY_NODE_LOGIN)
+    if not isinstance(dialer, Dialer):
+        context = ReloadingContext.for_client(dialer) if dialer else None
+        limits = ConnectionLimits(frame_bytes=FRAME_BYTES_MAX, handshake_seconds=patience)
+        dialer = Dialer(RealNetwork(), context, limits)
+    features = FOR_OTHERS | ANY_NODE_LOGIN
+    hello = Hello(PROTOCOL_VERSION, Role.CLIENT, cluster_id, features=features, wanted=wanted)
     login = Login(credentials, real_ports().background) if credentials else None
     scope = TaskScope(log_failure)
     link = NodeLink(address, dialer, hello, _decode, scope=scope, login=login)
@@ -194,10 +192,7 @@ async def _connected(
         async with asyncio.timeout(seconds):
             yield link
     except TimeoutError:
-        raise Unavailable(
-            f"{address} did not answer within {seconds:g} s: check that the node is running, that "
-            "no firewall blocks the connection, and that both sides agree on TLS"
-        ) from None
+        raise no_answer(address, seconds) from None
     finally:
         await scope.close()
         await link.close()

@@ -32,6 +32,8 @@ class Renewals:
         # Only the first connection reports failures: the second may be one too many for the node.
         copy = Pending(renewal.payload, renewal.succeed, lambda *_: None, renewal.deadline)
 
+        timer: asyncio.TimerHandle
+
         def send_copy() -> None:
             nonlocal timer
             if link.connected:

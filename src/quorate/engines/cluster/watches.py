@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final
 
 from quorate.engines.cluster.leader_link import NEVER, LeaderLink, Pending
@@ -10,11 +9,13 @@ from quorate.engines.resumable_watch import ResumableWatch
 from quorate.kv.commands import RefusalCode
 from quorate.kv.refusals import error_of
 from quorate.kv.requests import CloseWatch, Failed, OpenWatch, Response, WatchOpened, encode
+from quorate.runtime.concurrency.idle_timer import IdleTimer
 from quorate.store.types import WatchBatch, WatchRequest
 
 SILENCE_SECONDS: Final = 8.0
 """A node that sends nothing for this long is left. It is four times the pause between messages
 that a node sends to an idle watch."""
+TICKS: Final = 16
 
 
 class Watches:
@@ -22,9 +23,12 @@ class Watches:
 
     def __init__(self, link: LeaderLink) -> None:
         self._link = link
-        self._loop = asyncio.get_running_loop()
         self._open: dict[int, ResumableWatch] = {}
-        self._silence_timer: asyncio.TimerHandle | None = None
+        self._received = 0
+        # A client that only watches would not notice otherwise that its node hangs or lost power.
+        self._silence = IdleTimer(
+            SILENCE_SECONDS / TICKS, TICKS, self._leave_node, has_progressed=self._has_heard
+        )
 
     def watch(self, request: WatchRequest) -> ResumableWatch:
         """Open a watch."""
@@ -56,8 +60,8 @@ class Watches:
         )
         watch.id = self._link.submit(pending)
         self._open[watch.id] = watch
-        if self._silence_timer is None:
-            self._silence_timer = self._loop.call_later(SILENCE_SECONDS, self._check_silence)
+        if not self._silence.is_running:
+            self._silence.start()
 
     def deliver(self, identifier: int, batch: WatchBatch) -> None:
         """Pass a batch of events to its watch."""
@@ -72,21 +76,15 @@ class Watches:
             if not watch.asking and not watch.overflown:
                 self.open(watch)
 
-    def _check_silence(self) -> None:
-        """Leave a node that has sent nothing for a while, though it reports progress to watches.
-
-        A client that only watches would not notice otherwise that the node hangs or lost power.
-        """
-        self._silence_timer = None
+    def _has_heard(self) -> bool:
         if not self._open:
-            return
-        silence = self._link.silence
-        if silence >= SILENCE_SECONDS:
-            self._link.move("")
-            silence = 0.0
-        self._silence_timer = self._loop.call_later(
-            SILENCE_SECONDS - silence + 0.1, self._check_silence
-        )
+            self._silence.stop()
+        before, self._received = self._received, self._link.received_bytes
+        return before != self._received or not self._link.connected
+
+    def _leave_node(self) -> None:
+        self._silence.start()
+        self._link.move("")
 
     def suspend(self, watch: ResumableWatch) -> None:
         """Close a watch on the node because its reader is far behind."""
@@ -100,6 +98,5 @@ class Watches:
 
     def close(self) -> list[ResumableWatch]:
         """Stop the timer, and return all open watches for the caller to close."""
-        if self._silence_timer is not None:
-            self._silence_timer.cancel()
+        self._silence.stop()
         return list(self._open.values())

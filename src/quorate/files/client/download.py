@@ -243,6 +243,7 @@ async def _first_copy(
     if len(nodes) == 1:
         return await read(nodes[0])
     others: asyncio.Task[memoryview] | None = None
+    timer: asyncio.TimerHandle
 
     def ask_others() -> None:
         nonlocal others, timer
