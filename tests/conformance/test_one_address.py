@@ -14,13 +14,21 @@ import pytest
 
 from quorate import Access, AsyncClient, Credentials, PermissionDenied, Unavailable
 from quorate.engines.cluster.pool import OneNode
-from quorate.kv.requests import AskStatus
+from quorate.kv.requests import AskStatus, ReadAll, encode
 from quorate.node import main_port
 from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.connection import ignore_frames, ignore_loss
 from quorate.runtime.transport.dialer import Dialer
-from quorate.runtime.transport.handshake import PROTOCOL_VERSION, Hello
+from quorate.runtime.transport.handshake import (
+    PROTOCOL_VERSION,
+    Answer,
+    Hello,
+    Welcome,
+    check_hello,
+)
+from quorate.runtime.transport.listener import Listener, ListenerEvents
 from quorate.simulation.cluster import SimulatedNode
+from quorate.store.types import Get, ReadConsistency
 
 from .cluster import ROOT, Cluster, within
 from .kinds import KINDS, Kind, every_kind
@@ -52,6 +60,8 @@ class Laptop:
         if host == "tunnel" or self.elsewhere == "another node":
             self.tunneled += 1
             host, port = split_address(next(self._behind).address)
+        elif self.elsewhere == "another cluster":
+            host, port = "clients", 7400
         elif self.elsewhere == "refused":
             raise ConnectionRefusedError
         elif self.elsewhere == "unresolvable":
@@ -123,6 +133,62 @@ def test_a_frozen_leader_is_left_behind_a_forwarded_port(kind: Kind) -> None:
         with within(FAILOVER_SECONDS):
             await kind.write(client, "shop", b"new")
         assert await kind.read(client, "shop") == b"new"
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+@every_kind
+def test_another_cluster_at_the_advertised_addresses_gets_no_request(kind: Kind) -> None:
+    def welcome(hello: Hello, _: object) -> Answer:
+        refusal = check_hello(hello, cluster_id=99, is_member=bool)
+        return refusal or Welcome(PROTOCOL_VERSION, 99, 1, 0, 0, hello.wanted, address=hello.wanted)
+
+    async def test(cluster: Cluster) -> None:
+        opened: list[Hello] = []
+        events = ListenerEvents(welcome, lambda _, hello: opened.append(hello), print, print)
+        await Listener(cluster.process.host, events).start("clients", 7400, tls=None)
+        await use(kind, Laptop(cluster, cluster.nodes[0], elsewhere="another cluster").client())
+        assert not opened
+
+    Cluster().run(test)
+
+
+def test_a_node_of_an_earlier_release_is_not_taken_for_the_wanted_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(main_port.MainPort, "_other_member", lambda *_: None)
+    monkeypatch.setattr(main_port, "Welcome", lambda *fields: Welcome(*fields[:-1]))
+
+    async def test(cluster: Cluster) -> None:
+        await cluster.client().kv.put("key", "directly")
+        pool = cluster.store(Laptop(cluster, cluster.nodes[0]).client()).node_pool()
+        await pool.call(OneNode("tunnel:7400"), AskStatus)
+        with pytest.raises(Unavailable):
+            await pool.call(OneNode(cluster.nodes[1].address), AskStatus)
+
+    Cluster().run(test)
+
+
+def test_a_node_holds_little_for_a_forwarded_client_that_does_not_read() -> None:
+    async def test(cluster: Cluster) -> None:
+        await cluster.client().kv.put("key", bytes(1_000_000))
+        leader = await cluster.leader_of("store")
+        entry = next(each for each in cluster.nodes if each is not leader)
+        connection, _ = await Dialer(cluster.process.host).dial(
+            entry.address,
+            Hello(PROTOCOL_VERSION, wanted=leader.address),
+            on_frames=ignore_frames,
+            on_lost=ignore_loss,
+        )
+        connection.pause_reading()
+        for number in range(1, 11):
+            connection.send(encode(ReadAll(number, ReadConsistency.STALE, (Get(b"key"),))))
+            await asyncio.sleep(0.1)
+        assert sum(each.get_write_buffer_size() for each in entry.process.host.streams) < 2_000_000
+        connection.resume_reading()
+        await asyncio.sleep(1)
+        assert connection.received_bytes > 10_000_000
 
     Cluster().run(test)
 

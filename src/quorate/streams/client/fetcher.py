@@ -166,7 +166,8 @@ class Fetcher:
         return self._follows or assignment.stop is None or assignment.fetched < assignment.stop
 
     async def _fetch(self, shard: int, wanted: list[Assignment]) -> None:
-        reads = [Read(each.partition, each.fetched) for each in wanted]
+        share = AHEAD_BYTES // min(len(wanted), 2)
+        reads = [Read(each.partition, each.fetched, share) for each in wanted]
         wait = WAIT_SECONDS if self._follows else 0.0
         try:
             results = await self._broker.fetch(shard, reads, wait=wait, max_bytes=AHEAD_BYTES)
