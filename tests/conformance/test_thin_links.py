@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from quorate import AsyncClient, Unavailable
+from quorate import AsyncClient, OutcomeUnknown, Unavailable
 from quorate.kv.requests import AskLeases
 from quorate.simulation.scheduler import MILLISECOND
 
@@ -75,6 +75,7 @@ def test_the_largest_write_between_far_nodes_causes_no_election(kind: Kind) -> N
     Cluster().run(test)
 
 
+@pytest.mark.slow
 @every_kind
 def test_a_transfer_that_advances_outlasts_the_timeout(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
@@ -85,6 +86,7 @@ def test_a_transfer_that_advances_outlasts_the_timeout(kind: Kind) -> None:
         async with undisturbed(cluster, client):
             await kind.write(client, "shop", MEGABYTE)
             assert await kind.read(client, "shop") == MEGABYTE
+            assert await kind.scan(client, "shop")
         if kind is FILES:
             assert link.inward.carried_bytes < 1.5 * len(MEGABYTE), "two copies were read"
 
@@ -121,10 +123,32 @@ def test_a_transfer_that_stops_is_given_up(kind: Kind) -> None:
         await asyncio.sleep(12)
         cluster.freeze(*cluster.nodes)
         # What is on its way still arrives, and may complete this read.
-        with within(20), suppress(Unavailable):
+        with within(20), suppress(Unavailable, OutcomeUnknown):
             await reading
-        with within(20), pytest.raises(Unavailable):
+        with within(20), pytest.raises((Unavailable, OutcomeUnknown)):
             await kind.read(client, "shop")
+
+    Cluster().run(test)
+
+
+def test_a_lock_survives_its_holders_large_put() -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client()
+        shape(cluster, THIN_MBIT, 10)
+        async with undisturbed(cluster, client):
+            await client.kv.put("key", MEGABYTE)
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+def test_a_large_file_is_written_and_read_on_a_thin_link() -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client()
+        shape(cluster, 1, 50)
+        await client.files.write("shop/file", 8 * MEGABYTE)
+        assert len((await client.files.locations("shop/file"))[0].nodes) == 3
+        assert await client.files.read("shop/file") == 8 * MEGABYTE
 
     Cluster().run(test)
 

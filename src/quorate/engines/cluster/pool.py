@@ -346,7 +346,7 @@ class NodePool:
                 call.excuse(now)
                 if call.until > now:
                     continue
-            if (seconds := self.progress.extension(call)) > 0:
+            if link is not None and (seconds := link.progress.extension(call)) > 0:
                 call.until = now + seconds
                 continue
             reason = str(call.error or "no node was reached")
@@ -371,7 +371,7 @@ class NodePool:
         link = self._links[address] = NodeLink(
             address, self._dialer, HELLO, self._decode, scope=self.scope, login=self._login
         )
-        link.progress = self.progress
+        link.progress = Progress(self.timeout, self.progress)
         link.on_members = self.nodes.learn
         link.on_down = self.nodes.avoid
         return link

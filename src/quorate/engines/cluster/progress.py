@@ -24,9 +24,13 @@ class Overdue(Protocol):
 
 
 class Progress:
-    """The backlogs of some connections, whose calls may wait for `timeout` seconds."""
+    """The backlogs of one link, whose calls may wait for `timeout` seconds.
 
-    def __init__(self, timeout: float) -> None:
+    `whole` learns of each advance too. It stands for all links of a pool.
+    """
+
+    def __init__(self, timeout: float, whole: Progress | None = None) -> None:
+        self._whole = whole or self
         self.moved_at = -math.inf
         """When a backlog has last advanced, by the loop's clock."""
         self.backlogs = 0
@@ -35,7 +39,7 @@ class Progress:
 
     def note(self) -> None:
         """Note that a backlog has advanced."""
-        self.moved_at = asyncio.get_running_loop().time()
+        self.moved_at = self._whole.moved_at = asyncio.get_running_loop().time()
 
     def extension(self, call: Overdue) -> float:
         """Return how many more seconds a call gets. With 0 or less, it ends."""
