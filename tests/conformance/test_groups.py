@@ -34,6 +34,7 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
 from quorate.kv.versions import HOSTING, HOSTING_VERSION
 from quorate.node.config import Tuning
+from quorate.node.main_port import MainPort
 from quorate.node.services import SERVICES
 from quorate.simulation.cluster import DATA, SimulatedNode
 from quorate.simulation.disk import VirtualFiles
@@ -514,8 +515,11 @@ def test_after_a_recovery_a_producer_goes_on_with_its_sequence_and_no_retry_doub
 @group_kinds
 @pytest.mark.parametrize("others_restart", [False, True])
 def test_removed_nodes_that_come_back_do_not_serve_their_old_copies(
-    kind: Kind, *, others_restart: bool
+    kind: Kind, monkeypatch: pytest.MonkeyPatch, *, others_restart: bool
 ) -> None:
+    # Otherwise the client could reach the real members through a removed node.
+    monkeypatch.setattr(MainPort, "_other_member", lambda *_: None)
+
     async def test(cluster: Cluster) -> None:
         async with cluster.client(timeout=20) as client:
             _, lost = await lose_majority(cluster, client, kind)

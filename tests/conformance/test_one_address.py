@@ -226,6 +226,19 @@ def test_new_connections_go_directly_once_that_works() -> None:
     Cluster().run(test)
 
 
+def test_a_node_that_has_thawed_does_not_make_the_client_patient() -> None:
+    async def test(cluster: Cluster) -> None:
+        await cluster.replicated(cluster.client())
+        node, store = cluster.nodes[0], cluster.store(cluster.client())
+        for _ in range(2):
+            cluster.freeze(node, seconds=8)
+            with within(1.5), pytest.raises(Unavailable):
+                await store.node_pool().call(OneNode(node.address), AskStatus)
+            await asyncio.sleep(10)
+
+    Cluster().run(test)
+
+
 def test_a_client_that_is_cut_from_the_leader_goes_through_a_follower() -> None:
     async def test(cluster: Cluster) -> None:
         client = cluster.client()

@@ -86,6 +86,7 @@ class Pathfinder(Dialer):
             raise
         if not race.done():
             race.add_done_callback(_discard)
+            self._scope.clean_up(self._measure_again(race, address, hello), "dial")
             raise no_answer(address, round(now() - began, 1)) from TimeoutError()
         outcome = Unavailable(CLIENT_CLOSED) if race.cancelled() else race.result()
         if isinstance(outcome, QuorateError):
@@ -100,6 +101,11 @@ class Pathfinder(Dialer):
     async def close(self) -> None:
         """End the attempts that are still running."""
         await self._scope.close()
+
+    async def _measure_again(self, late: asyncio.Task[Outcome], address: str, hello: Hello) -> None:
+        """Repeat a late handshake: its node may not be far, but have been frozen or restarting."""
+        if isinstance(await late, tuple):
+            self._scope.spawn(self._race(address, hello), "dial").add_done_callback(_discard)
 
     def _patience(self, address: str) -> float:
         if not self._took and len(self._seeds) == 1:
