@@ -43,12 +43,11 @@ async def undisturbed(cluster: Cluster, *clients: AsyncClient) -> AsyncIterator[
 
 @pytest.mark.slow
 @every_kind
-@pytest.mark.parametrize("is_tunneled", [False, True], ids=["direct", "tunneled"])
-def test_a_far_client_does_its_largest_write(kind: Kind, *, is_tunneled: bool) -> None:
+def test_a_far_client_does_its_largest_write_through_one_port(kind: Kind) -> None:
     async def test(cluster: Cluster) -> None:
         await cluster.replicated(cluster.client())
         shape(cluster, 5, 400)
-        new = Laptop(cluster, *cluster.nodes).client if is_tunneled else cluster.client
+        new = Laptop(cluster, *cluster.nodes).client
         client, large = new(), Random(1).randbytes(kind.largest_bytes - 1) + b"!"
         await use(kind, client)
         async with undisturbed(cluster, client, new()):

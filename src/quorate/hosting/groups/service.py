@@ -23,6 +23,7 @@ from quorate.hosting.service import Caller, Service
 from quorate.hosting.status import ReplicaSet, ServiceStatus
 from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.requests import Failed
+from quorate.runtime.transport.connection import Connection
 
 
 class GroupService(Service, Generic[ReplicaT]):
@@ -80,11 +81,13 @@ class GroupService(Service, Generic[ReplicaT]):
     ) -> None:
         """Serve a request for a group, or say where it has to go, once the catalogue is fresh.
 
-        A request that `is_bound` to this node is never sent away for a slow store.
+        A request that `is_bound` to this node is never sent away for a slow store. Nor is one that
+        took long to arrive: when it came again, the catalogue would be stale once more.
         """
         if name not in self.all.places or may_be_stale or self.all.freshness.is_fresh():
             self._check(name, request, caller)
         else:
+            is_bound |= isinstance(caller.client, Connection) and caller.client.is_moving
             refuse = None if is_bound else partial(caller.reply, Failed(request.id, NO_LEADER))
             self.all.freshness.wait(partial(self._check, name, request, caller), refuse)
 

@@ -282,6 +282,12 @@ class Connection(asyncio.Protocol):
         return self._transport is not None and not self._lost
 
     @property
+    def is_moving(self) -> bool:
+        """Whether a frame has been on its way slowly until a moment ago."""
+        age = asyncio.get_running_loop().time() - self.moved_at
+        return bool(self.moved_at) and age < 4 * RECEIPT_SECONDS
+
+    @property
     def writable(self) -> bool:
         """Whether the queue is below its high-water mark. If not, wait for `on_writable`."""
         return self._writable
