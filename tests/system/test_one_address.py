@@ -17,8 +17,8 @@ import trustme
 from tests.waiting import until
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
 from quorate.cli import doctor, status
+from quorate.cli.local_cluster import LocalCluster
 from quorate.engines.cluster.probe import probe
 from quorate.platforms import loops
 from quorate.runtime.real.network import RealNetwork
