@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ import msgspec
 from quorate.engines.cluster.direct_line import DirectLine
 from quorate.engines.cluster.failure_detector import SilenceDetector
 from quorate.engines.cluster.login import Login
+from quorate.engines.cluster.progress import Progress
 from quorate.errors import (
     CLIENT_CLOSED,
     HandshakeRefused,
@@ -55,6 +57,8 @@ LEADER_WAIT_SECONDS: Final = (0.1, 0.5)
 """How long a node may take to name the leader, in the first round through all nodes and later."""
 LOGIN_SECONDS: Final = 2.0
 """How long a node may take for each answer of a login."""
+ROUND_TRIPS: Final = 3
+"""So many round trips are added to both times: the node may have to ask a majority."""
 LOGINS_MAX: Final = 3
 """A request fails if the node still refuses it as not logged in after this many logins."""
 MOVE_CODES: Final = frozenset((RefusalCode.NOT_LEADER, RefusalCode.UNAVAILABLE))
@@ -71,6 +75,7 @@ class Pending:
         "deadline",
         "fail",
         "id",
+        "last_backlog",
         "logins",
         "payload",
         "resend",
@@ -92,13 +97,17 @@ class Pending:
         self.resend = True
         self.sent = 0
         self.logins = 0
+        self.last_backlog = math.inf
         self.id = 0
 
 
 class LeaderLink:
-    """Finds the leader, reconnects when it changes, and keeps the waiting requests."""
+    """Finds the leader, reconnects when it changes, and keeps the waiting requests.
 
-    def __init__(
+    While data is moving, a request's deadline is at least `timeout` seconds away.
+    """
+
+    def __init__(  # noqa: PLR0913  all that a client shares with its links
         self,
         addresses: Sequence[str],
         *,
@@ -107,10 +116,12 @@ class LeaderLink:
         scope: TaskScope,
         login: Login | None = None,
         features: int = 0,
+        timeout: float = 0.0,
     ) -> None:
         self._seeds = list(dict.fromkeys(addresses))
         self._addresses = self._seeds
         self._dialer = dialer
+        self._ports = ports
         self._clock = ports.clock
         self._randomness = ports.randomness
         self._scope = scope
@@ -118,6 +129,7 @@ class LeaderLink:
         if login is not None:
             login.links[self] = None
         self._features = features
+        self._progress = Progress(timeout)
         self._ids = itertools.count(1)
         self._pending: dict[int, Pending] = {}
         self._connection: Connection | None = None
@@ -135,7 +147,6 @@ class LeaderLink:
         self._refused: HandshakeRefused | None = None
         self._troubles: dict[str, str] = {}
         """Why each address could not be reached the last time."""
-        self._heard_at = 0
         self.state: ServerConnection = ServerConnection(", ".join(self._seeds))
         self.direct_line: DirectLine = DirectLine(dialer, decode_response, login)
         self.cluster_id = 0
@@ -155,11 +166,27 @@ class LeaderLink:
         return self._connection is not None
 
     @property
-    def silence(self) -> float:
-        """How long the node has sent nothing, in seconds; 0 without a connection."""
-        if self._connection is None:
-            return 0.0
-        return (self._clock.monotonic() - self._heard_at) / SECOND
+    def received_bytes(self) -> int:
+        """How much the node has sent on the connection; 0 without one."""
+        return 0 if self._connection is None else self._connection.received_bytes
+
+    @property
+    def round_trip(self) -> float:
+        """How long the node took to answer the hello, in seconds; 0 without a connection."""
+        return 0.0 if self._connection is None else self._connection.path.round_trip
+
+    def twin(self) -> LeaderLink:
+        """Return another link to the same leader, with the same login. The caller closes it."""
+        twin = LeaderLink(
+            (self.address, *self._addresses),
+            dialer=self._dialer,
+            ports=self._ports,
+            scope=self._scope,
+            login=self._login,
+            features=self._features,
+        )
+        twin.cluster_id = self.cluster_id
+        return twin
 
     def submit(self, pending: Pending) -> int:
         """Send a request now or as soon as there is a connection; return its id."""
@@ -202,7 +229,7 @@ class LeaderLink:
         if self._connection is not None and self._login is not None:
             # If the node refuses it, it closes the connection when the old token expires.
             self.post(encode(ShowToken(next(self._ids), self._login.token)))
-            self.direct_line.follow(self.address, self._hello())
+            self.direct_line.follow(self._connection.path, self._hello())
 
     def connect(self) -> None:
         """Look for the leader in the background."""
@@ -333,6 +360,8 @@ class LeaderLink:
             named = await self._await_answer(connection, 0, LEADER_WAIT_SECONDS[pause > 0])
             leader = named.leader if isinstance(named, Failed) else ""
             pause = 0.0
+        # The address that was dialed may be a forwarded port, or another name of the node.
+        address = welcome.address or address
         if leader != address or not connection.is_open:
             connection.close("looking for the leader")
             await connection.wait_lost()
@@ -398,7 +427,8 @@ class LeaderLink:
         told: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
         self._candidate = connection, request, told
         try:
-            async with asyncio.timeout(seconds * self._randomness.uniform(0.5, 1.5)):
+            seconds *= self._randomness.uniform(0.5, 1.5)
+            async with asyncio.timeout(seconds + ROUND_TRIPS * connection.path.round_trip):
                 return await told
         except TimeoutError:
             return None
@@ -411,7 +441,6 @@ class LeaderLink:
     def _adopt(self, connection: Connection) -> None:
         self._connection = connection
         self._connecting = False
-        self._heard_at = self._clock.monotonic()
         self._silent = ""
         self._detector = SilenceDetector(
             connection,
@@ -421,6 +450,7 @@ class LeaderLink:
             waiting=self._pending,
             owes=self._is_owed,
             on_silent=self._leave_silent_node,
+            progress=self._progress,
         )
         for pending in list(self._pending.values()):
             if pending.sent and not pending.resend:
@@ -428,7 +458,7 @@ class LeaderLink:
                 pending.fail(pending, None)
             else:
                 self._send(pending)
-        self.direct_line.follow(self.address, self._hello())
+        self.direct_line.follow(connection.path, self._hello())
         self.state.made(self.address)
         self.on_connected()
 
@@ -448,7 +478,6 @@ class LeaderLink:
             if self._candidate is not None and connection is self._candidate[0]:
                 self._on_candidate_frames(frames, self._candidate[1])
             return
-        self._heard_at = self._clock.monotonic()
         for frame in frames:
             try:
                 response = decode_response(frame)
@@ -465,8 +494,9 @@ class LeaderLink:
                 return
             pending = self._pending.pop(response.id, None)
             if pending is None:
-                continue
-            if type(response) is Failed:
+                assert self._detector is not None
+                self._detector.unclaimed(response)
+            elif type(response) is Failed:
                 pending.fail(pending, response)
             else:
                 pending.succeed(pending, response)
@@ -525,7 +555,11 @@ class LeaderLink:
         self._expire_at = NEVER
         now = self._clock.monotonic()
         for request, pending in list(self._pending.items()):
-            if pending.deadline <= now:
+            if pending.deadline > now:
+                continue
+            if (seconds := self._progress.extension(pending)) > 0:
+                pending.deadline = now + int(seconds * SECOND)
+            else:
                 del self._pending[request]
                 pending.fail(pending, None)
         earliest = min((pending.deadline for pending in self._pending.values()), default=NEVER)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import deque
 from collections.abc import Awaitable, Container, Sequence
 from functools import partial
@@ -13,7 +14,9 @@ from quorate.engines.cluster.accounts import ClusterAccounts
 from quorate.engines.cluster.health import ask_health
 from quorate.engines.cluster.leader_link import LOGINS_MAX, LeaderLink, Pending
 from quorate.engines.cluster.login import DelegatedLogin, Login
+from quorate.engines.cluster.pathfinder import ONLY_SEED_SECONDS, Pathfinder
 from quorate.engines.cluster.pool import NodePool
+from quorate.engines.cluster.renewals import Renewals
 from quorate.engines.cluster.watches import Watches
 from quorate.engines.cluster.writes import INVALID, Writer
 from quorate.engines.resumable_watch import ResumableWatch
@@ -82,7 +85,6 @@ from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.interpreter.process_bound import OwningProcess
 from quorate.runtime.ports import Clock, Ports
 from quorate.runtime.real.ports import real_ports
-from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import FOR_OTHERS, ConnectionLimits
 from quorate.runtime.transport.tls import ReloadingContext, TlsConfig
 from quorate.store.accounts import AccountList
@@ -116,7 +118,6 @@ logger = logging.getLogger("quorate.client")
 Answer = TypeVar("Answer")
 SECOND: Final = 1_000_000_000
 DEADLINE_SECONDS: Final = 10.0
-DIAL_TIMEOUT_SECONDS: Final = 1.0
 RING_SECONDS: Final = 0.05
 """How often to ask for the placement of maps while the cluster creates it."""
 STATUS_SECONDS: Final = 1.0
@@ -158,10 +159,13 @@ class ClusterStore:
         who = credentials.who if isinstance(credentials, DelegatedLogin) else credentials
         self.login = Login(who, ports.background) if who else None
         """The login, also for clients that connect to other nodes than the leader."""
-        self.dialer = Dialer(
+        self.dialer = Pathfinder(
             ports.network,
             ReloadingContext.for_client(tls) if tls else None,
-            ConnectionLimits(frame_bytes=FRAME_BYTES_MAX, handshake_seconds=DIAL_TIMEOUT_SECONDS),
+            ConnectionLimits(
+                frame_bytes=FRAME_BYTES_MAX, handshake_seconds=max(timeout, ONLY_SEED_SECONDS)
+            ),
+            addresses,
         )
         """Makes connections, also for clients that connect to other nodes than the leader."""
         self._link = LeaderLink(
@@ -171,7 +175,9 @@ class ClusterStore:
             scope=self._scope,
             login=self.login,
             features=FOR_OTHERS if isinstance(credentials, DelegatedLogin) else 0,
+            timeout=timeout,
         )
+        self._renewals = Renewals(self._link)
         if self.login is not None and isinstance(who, Credentials) and who.token:
             self._scope.spawn(self.login.keep_fresh(self._show_token), "token")
         self._writer = Writer(
@@ -315,7 +321,9 @@ class ClusterStore:
 
     async def keep_alive(self, lease: int) -> float:
         """Renew a lease and return its ttl in seconds."""
-        answer = await self._ask(lambda request: KeepAlive(request, (lease,)), KeptAlive)
+        asking = self._asking(lambda request: KeepAlive(request, (lease,)), KeptAlive)
+        with self._renewals.hurrying(asking[0]):
+            answer = await self._submit(asking)
         if not answer.ttls_ms[0]:
             raise LeaseNotFound(f"lease {lease:x} has expired or was revoked: grant a new one")
         return answer.ttls_ms[0] / 1000
@@ -460,7 +468,9 @@ class ClusterStore:
         for watch in self._watches.close():
             await watch.close()
         await self._link.close()
+        await self._renewals.close()
         await self._scope.close()
+        await self.dialer.close()
 
     async def _account_book(self) -> AccountList:
         return (await self._ask(AskAccounts, Accounts)).book
@@ -651,6 +661,7 @@ class SnapshotStream:
                 return
             self._slices.append(response.data)
         self._pending.deadline = self._clock.monotonic() + self._timeout
+        self._pending.last_backlog = math.inf
         self._link.expect(self._pending)
 
     def _fail(self, _: Pending, failed: Failed | None) -> None:

@@ -17,7 +17,7 @@ import asyncio
 import logging
 import struct
 from collections.abc import Callable
-from typing import Protocol, TypeAlias, cast
+from typing import NamedTuple, Protocol, TypeAlias, cast
 
 from quorate.errors import ConnectionLost, FrameInvalid, LimitExceeded, TransportError
 from quorate.runtime.connections.keepalive import is_gone, is_on_tcp
@@ -35,6 +35,9 @@ CHECK_SECONDS = 5.0
 """How often a connection checks whether the other machine is still there."""
 CLOSE_SECONDS = 1.0
 """How long a closed connection may take to send its queue."""
+
+RECEIPT_SECONDS = 0.2
+"""How often a connection confirms that a frame is still arriving."""
 
 JOIN_LIMIT = 256 * 1024
 """Up to this many bytes, one joined write is faster than a list of small ones."""
@@ -193,6 +196,19 @@ def _ignore_writable(connection: Connection) -> None:
     """Do nothing."""
 
 
+class Path(NamedTuple):
+    """How a connection that this side has opened reaches its node."""
+
+    address: str = ""
+    """The address that was dialed."""
+    is_forwarded: bool = False
+    """Whether the node there passes the bytes on to another."""
+    round_trip: float = 0.0
+    """How long the answer to the hello took, in seconds."""
+    node: tuple[int, int] = (0, 0)
+    """The ids of the cluster and of the node that have answered."""
+
+
 class Connection(asyncio.Protocol):
     """A connection that sends and receives frames. Created by `Listener` and `Dialer`."""
 
@@ -208,14 +224,18 @@ class Connection(asyncio.Protocol):
         "_lost",
         "_opened",
         "_reader",
+        "_receipt_at",
         "_timer",
         "_transport",
         "_waiters",
         "_writable",
+        "moved_at",
         "on_frames",
         "on_large",
         "on_lost",
         "on_writable",
+        "path",
+        "receipt",
         "received_bytes",
         "sent_bytes",
     )
@@ -226,6 +246,13 @@ class Connection(asyncio.Protocol):
         self.on_writable: OnWritable = _ignore_writable
         self.on_large: OnLarge | None = None
         """Gets large frames, if it is set, which saves copies. They may also come as others do."""
+        self.receipt = b""
+        """Sent while a frame arrives slowly. Behind a proxy, the sender has no other way to see
+        that it advances."""
+        self._receipt_at = 0.0
+        self.moved_at = 0.0
+        """When the last receipt was sent or has come, by the loop's clock."""
+        self.path = Path()
         self.received_bytes = 0
         self.sent_bytes = 0
         self._handshake = handshake
@@ -253,6 +280,12 @@ class Connection(asyncio.Protocol):
     def is_connected(self) -> bool:
         """Whether there is a transport that has not ended."""
         return self._transport is not None and not self._lost
+
+    @property
+    def is_moving(self) -> bool:
+        """Whether a frame has been on its way slowly until a moment ago."""
+        age = asyncio.get_running_loop().time() - self.moved_at
+        return bool(self.moved_at) and age < 4 * RECEIPT_SECONDS
 
     @property
     def writable(self) -> bool:
@@ -301,7 +334,7 @@ class Connection(asyncio.Protocol):
             return self._transport is not None
         ends = (self._transport.get_extra_info(name) for name in ("sockname", "peername"))
         own, other = (end[0] if isinstance(end, tuple) else "" for end in ends)
-        return bool(own == other)
+        return bool(own == other) and not self.path.is_forwarded
 
     @property
     def certificate(self) -> Certificate | None:
@@ -370,6 +403,15 @@ class Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
+    def release(self) -> asyncio.Transport:
+        """End a connection that is in its handshake, and return its transport, still open."""
+        self.flush()
+        transport, self._transport = self._transport, None
+        assert transport is not None
+        self._error = ConnectionLost("the connection is forwarded")
+        self.connection_lost(None)
+        return transport
+
     async def wait_lost(self) -> None:
         """Wait until the connection has ended and its callbacks have run."""
         if not self._lost:
@@ -421,7 +463,10 @@ class Connection(asyncio.Protocol):
             self.abort(error)
             return
         if frames:
+            self._receipt_at = 0.0
             self.on_frames(self, frames)
+        elif self.receipt:
+            self._confirm()
         if self.on_large is not None and self._reader.is_large:
             self._receive_large(self.on_large)
 
@@ -430,10 +475,26 @@ class Connection(asyncio.Protocol):
         transport = self._transport
         if transport is not None and self.is_open and is_on_tcp(transport):
             begin, size = self._reader.take_begun()
-            LargeFrame(self, transport, begin, size, on_large, self._count_received)
+
+            def done(frame: bytearray) -> None:
+                self._receipt_at = 0.0
+                on_large(frame)
+
+            LargeFrame(self, transport, begin, size, done, self._count_received)
 
     def _count_received(self, size: int) -> None:
         self.received_bytes += size
+        if self.receipt:
+            self._confirm()
+
+    def _confirm(self) -> None:
+        """Send a receipt for a part of a frame, if one is due."""
+        assert self._loop is not None
+        if (now := self._loop.time()) >= self._receipt_at:
+            if self._receipt_at and self._writable:
+                self.moved_at = now
+                self.send(self.receipt)
+            self._receipt_at = now + RECEIPT_SECONDS
 
     def pause_writing(self) -> None:
         """Note that the queue is over its high-water mark."""
