@@ -5,6 +5,10 @@ for a timer. A retry repeats the batch's sequence. After a failure, a new epoch 
 it can't land behind later ones. In a Kafka, a partition can fail alone. So there a slow request
 holds up only those of its partitions that have no answer yet.
 
+A partition whose batches fill up faster than they are answered sends several at once, unless it is
+in a Kafka. If any of them is not simply appended, they go back to the queue with their sequences,
+and leave one at a time.
+
 A batch that is refused for what only some of its messages may have caused is sent again in halves.
 The refusal may be that of a retry, after a first try that was appended. So the parts keep the
 batch's epoch and sequence until one is appended, and the broker refuses them if it has the whole.
@@ -33,6 +37,8 @@ BATCH_BYTES: Final = 1024 * 1024
 REQUEST_BYTES: Final = 1024 * 1024
 STICKY_BYTES: Final = 32 * 1024
 """Messages without a key go to one partition until their batch has left, or has this size."""
+STREAMED_MAX: Final = 4
+"""A partition remembers a producer's last five batches, so it knows a retry of any of these."""
 SLOW_SECONDS: Final = 0.25
 SEQUENCES: Final = 1 << 31
 EPOCH_MAX: Final = (1 << 15) - 1
@@ -56,6 +62,8 @@ class _Batch:
         self.builder = BatchBuilder()
         self.waiters: list[tuple[int, asyncio.Future[Position]]] = []
         self.counted = 0
+        self.is_in_doubt = False
+        """Whether it is queued again after a try that may have appended it."""
 
     def halves(self) -> tuple[_Batch, _Batch]:
         """Return two batches with its messages, which take no further ones."""
@@ -67,6 +75,7 @@ class _Batch:
         second.waiters = [(at - middle, each) for at, each in self.waiters if at >= middle]
         first.counted = self.counted // 2
         second.counted = self.counted - first.counted
+        first.is_in_doubt = second.is_in_doubt = self.is_in_doubt
         return first, second
 
 
@@ -235,20 +244,74 @@ class Sender:
             lane, batch = taken.pop(place)
             lane.is_busy = False
             self._settle(lane, batch, outcome)
-            if lane.batches:
+            # Only right after an append: a partition takes any sequence of a producer that it has
+            # forgotten, and so could take a batch without the one before.
+            if outcome.code is Code.OK and self._may_stream(lane):
+                lane.is_busy = True
+                self._scope.spawn(self._stream(lane), "topic-send")
+            elif lane.batches:
                 self._make_due(lane)
             self.progress.set()
 
-        commands = [Append(lane.partition, self._encode(lane, batch)) for lane, batch in sent]
+        commands = [self._command(lane, batch, lane.sequence) for lane, batch in sent]
         # Parts share a sequence, so one must not be appended and then refused at its retry.
         retries = not any(lane.doubted for lane, _ in sent)
         await self._broker.append(shard, commands, on_outcome, retries=retries)
 
+    def _may_stream(self, lane: _Lane) -> bool:
+        """Return whether the first batch of a lane is full, and may leave beside earlier ones."""
+        is_full = len(lane.batches) > 1 and not lane.batches[0].is_in_doubt
+        return is_full and not is_in_kafka(self.topic.id)
+
+    async def _stream(self, lane: _Lane) -> None:
+        """Send a lane's full batches, several at once, for as long as all are appended."""
+        sent: deque[tuple[_Batch, asyncio.Task[Written | QuorateError]]] = deque()
+        sequence = lane.sequence
+        error: QuorateError | None = Unavailable(CLIENT_CLOSED)
+        try:
+            while True:
+                while len(sent) < STREAMED_MAX and self._may_stream(lane):
+                    batch = lane.batches.popleft()
+                    append = self._append(lane.shard, self._command(lane, batch, sequence))
+                    sent.append((batch, self._scope.spawn(append, "topic-send")))
+                    sequence = (sequence + batch.builder.count) % SEQUENCES
+                if not sent:
+                    break
+                outcome = await sent[0][1]
+                if isinstance(outcome, QuorateError) or outcome.code is not Code.OK:
+                    break
+                self._settle(lane, sent.popleft()[0], outcome)
+                self.progress.set()
+            outcomes = [await task for _, task in sent]
+            error = next((each for each in outcomes if isinstance(each, QuorateError)), None)
+        finally:
+            is_in_doubt = any(_may_be_appended(task) for _, task in sent)
+            for batch, _ in reversed(sent):
+                batch.limit, batch.is_in_doubt = 0, is_in_doubt
+                lane.batches.appendleft(batch)
+            lane.is_busy = False
+            if sent and self._is_stopped:
+                error = error or Unavailable("the producer has stopped after an error")
+            if error is not None:
+                self._fence(lane, str(error))
+                self.fail_queued(error, [lane])
+            elif lane.batches:
+                self._make_due(lane)
+            self.progress.set()
+
+    async def _append(self, shard: int, command: Append) -> Written | QuorateError:
+        outcomes: dict[int, Written] = {}
+        try:
+            await self._broker.append(shard, [command], outcomes.__setitem__, retries=True)
+        except QuorateError as error:
+            return error
+        return outcomes[0]
+
     def _settle(self, lane: _Lane, batch: _Batch, outcome: Written) -> None:
         if outcome.code is Code.OUT_OF_SEQUENCE and lane.sequence and not lane.doubted:
             # A recovery has lost earlier batches. A new epoch begins without them.
-            self._fence(lane)
             lane.batches.appendleft(batch)
+            self._fence(lane)
         elif outcome.code is not Code.OK:
             self._refused(lane, batch, outcome)
         else:
@@ -285,18 +348,34 @@ class Sender:
         for each in failed:
             self._fail(each, error)
 
-    def _encode(self, lane: _Lane, batch: _Batch) -> bytes:
-        encoded = batch.builder.build(lane.producer, lane.epoch, lane.sequence, self._codec)
+    def _command(self, lane: _Lane, batch: _Batch, sequence: int) -> Append:
+        encoded = batch.builder.build(lane.producer, lane.epoch, sequence, self._codec)
         if len(encoded) > batch.builder.size:  # compression has made it larger
-            return batch.builder.build(lane.producer, lane.epoch, lane.sequence)
-        return encoded
+            encoded = batch.builder.build(lane.producer, lane.epoch, sequence)
+        return Append(lane.partition, encoded)
 
-    def _fence(self, lane: _Lane) -> None:
+    def _fence(self, lane: _Lane, reason: str = "an earlier batch was refused") -> None:
         lane.epoch, lane.sequence, lane.doubted = lane.epoch + 1, 0, 0
+        # Under a new epoch, the partition would not know that it has them.
+        for batch in [each for each in lane.batches if each.is_in_doubt]:
+            if batch in lane.batches:  # the failure of one may have stopped the producer
+                lane.batches.remove(batch)
+                self._fail(batch, Unavailable(reason))
 
     def _fail(self, batch: _Batch, error: QuorateError) -> None:
+        if batch.is_in_doubt and not isinstance(error, OutcomeUnknown):
+            error = OutcomeUnknown(f"an earlier try may have appended the message: {error}")
         self.pending_bytes -= batch.counted
         for _, waiter in batch.waiters:
             if not waiter.done():
                 waiter.set_exception(error)
         self.on_failure(error)
+
+
+def _may_be_appended(attempt: asyncio.Task[Written | QuorateError]) -> bool:
+    if not attempt.done() or attempt.cancelled():
+        return True
+    outcome = attempt.result()
+    return (
+        outcome.may_have_happened if isinstance(outcome, QuorateError) else outcome.code is Code.OK
+    )
