@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, Protocol, TypeVar
 
+from quorate.runtime.concurrency.tasks import wait_for_one
+
 CHECKS: Final = 4
 """How often within its patience a wait for an answer looks at the link."""
 
@@ -45,7 +47,7 @@ class Peers:
         """Wait for an answer on the recovery link. Return None once that is still for `seconds`."""
         still = 0
         while still < CHECKS and not answer.done():
-            await asyncio.wait((answer,), timeout=(seconds + self.round_trip(node)) / CHECKS)
+            await wait_for_one((seconds + self.round_trip(node)) / CHECKS, answer)
             still = 0 if self.is_moving(node, for_recovery=True) else still + 1
         return answer.result() if answer.done() else None
 

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.runtime.transport import link_end
 from quorate.runtime.transport.link_end import LinkEnd
 from quorate.runtime.transport.link_frames import ESCAPE, FRAGMENT, MARK, RECEIPT
 from quorate.runtime.transport.send_queue import QUEUED_BYTES_MAX, SendQueue
@@ -80,9 +81,10 @@ def test_a_mark_is_answered_and_so_is_progress_within_a_large_frame() -> None:
     assert connection.sent == [RECEIPT.pack(10)] * 2
 
 
-def test_a_fragment_without_bytes_ends_the_connection() -> None:
+def test_fragments_that_never_end_close_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(link_end, "PARTIAL_BYTES_MAX", 1_000)
     connection, _ = receiver()
-    connection.on_frames(connection, [FRAGMENT.pack(ESCAPE, 1, 0, 5)])
+    connection.on_frames(connection, [FRAGMENT.pack(ESCAPE, n, 0, 5) + b"1" for n in range(100)])
     assert connection.aborts
 
 

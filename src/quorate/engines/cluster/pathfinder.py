@@ -9,13 +9,12 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
 from quorate.errors import CLIENT_CLOSED, ConnectionLost, QuorateError, Unavailable
-from quorate.runtime.concurrency.tasks import TaskScope, logged_by
+from quorate.runtime.concurrency.tasks import TaskScope, logged_by, wait_for_one
 from quorate.runtime.ports import Network
 from quorate.runtime.transport.connection import (
     Connection,
@@ -79,7 +78,7 @@ class Pathfinder(Dialer):
         began, race = now(), self._scope.spawn(self._race(address, hello), "dial")
         try:
             while not race.done() and (left := began + self._patience(address) - now()) > 0:
-                await _wait_for_one(left, race)
+                await wait_for_one(left, race)
         except BaseException:
             race.add_done_callback(_discard)
             race.cancel()
@@ -133,7 +132,7 @@ class Pathfinder(Dialer):
                 if not (running := [each for each in tries.values() if not each.done()]):
                     break
                 head_start = HEAD_START_SECONDS + self._took.get("", 0.0) if paths else None
-                await _wait_for_one(head_start, *running)
+                await wait_for_one(head_start, *running)
         finally:
             for each in tries.values():
                 if each is not winner:
@@ -171,16 +170,6 @@ class Pathfinder(Dialer):
             return Unavailable(f"{at} does not lead to {address}")
         self._took[address] = self._took[""] = now() - began
         return connection, welcome
-
-
-async def _wait_for_one(seconds: float | None, *attempts: asyncio.Task[Outcome]) -> None:
-    """Wait until one of some attempts has ended, or the time is over."""
-    ended = asyncio.Event()
-    for each in attempts:
-        each.add_done_callback(lambda _: ended.set())
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await ended.wait()
 
 
 def _has_won(attempt: asyncio.Task[Outcome]) -> bool:

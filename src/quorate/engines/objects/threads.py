@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar
 
 from quorate.errors import CLIENT_CLOSED, QuorateError, Unavailable
 from quorate.runtime.concurrency.backoff import backoffs
+from quorate.runtime.concurrency.tasks import wait_for_one
 
 THREADS: Final = 32
 """How many requests a client has on their way to its object store."""
@@ -106,7 +107,7 @@ class Threads:
                     await self._free.acquire()
                     progress.at = now
                     tries.append(self._start(tracked))
-                await asyncio.wait(tries, timeout=patience / 2, return_when=asyncio.FIRST_COMPLETED)
+                await wait_for_one(patience / 2, *tries)
             return min(done, key=lambda each: each.exception() is not None).result()
         finally:
             self._sent -= sent

@@ -18,7 +18,7 @@ from quorate.files.server.chunk_store import Claim
 from quorate.files.server.service import FileService, Place
 from quorate.hosting.peers import Peers
 from quorate.hosting.scrub import paced
-from quorate.runtime.concurrency.tasks import TaskScope, result_of
+from quorate.runtime.concurrency.tasks import TaskScope, result_of, wait_for_one
 from quorate.runtime.disk.disk_errors import lacks_resources
 
 PIECE_SECONDS: Final = 3.0
@@ -77,7 +77,7 @@ class Copies:
             with self._answer() as (number, answer):
                 wanted = TakeChunk(number, *place, source, entry, revision, wants_progress=True)
                 self._post(node, wanted)
-                await asyncio.wait((answer,), timeout=CHUNK_SECONDS)
+                await wait_for_one(CHUNK_SECONDS, answer)
             if not answer.done() or not isinstance(taken := answer.result(), Taken):
                 return None
             if not taken.goes_on:

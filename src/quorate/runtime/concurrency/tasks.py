@@ -172,6 +172,24 @@ async def ended(task: asyncio.Future[Any]) -> None:
         task.remove_done_callback(wake)
 
 
+async def wait_for_one(seconds: float | None, *tasks: asyncio.Future[Any]) -> None:
+    """Wait until one of some tasks has ended, or the time is over. It cancels none of them."""
+    has_ended = asyncio.Event()
+
+    def wake(_: asyncio.Future[Any]) -> None:
+        has_ended.set()
+
+    for each in tasks:
+        each.add_done_callback(wake)
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await has_ended.wait()
+    finally:
+        for each in tasks:
+            each.remove_done_callback(wake)
+
+
 async def end_process(process: asyncio.subprocess.Process, seconds: float) -> None:
     """Wait for a process that was told to stop, and kill it if it takes too long."""
     try:

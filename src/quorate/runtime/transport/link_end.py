@@ -52,15 +52,15 @@ class LinkEnd:
     def _on_frames(self, connection: Connection, frames: list[bytes]) -> None:
         messages, position = [], self._position
         for frame in frames:
-            if frame[0] != ESCAPE:
-                messages.append(frame)
-            elif len(frame) == MARK.size:
+            if frame[0] == ESCAPE and len(frame) == MARK.size:
                 _, marked, self._has_more = MARK.unpack(frame)
                 self._position = max(marked, self._position)
                 if not self._has_more:  # so what is incomplete now stays so
                     self._partial.clear()
                     self._partial_bytes = 0
-            elif len(frame) <= FRAGMENT.size or self._partial_bytes > PARTIAL_BYTES_MAX:
+            elif frame[0] != ESCAPE or len(frame) <= FRAGMENT.size:
+                messages.append(frame)
+            elif self._partial_bytes > PARTIAL_BYTES_MAX:
                 connection.abort(FrameInvalid("a node has sent fragments that make no frame"))
                 return
             elif whole := self._join(frame):
