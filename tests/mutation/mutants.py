@@ -355,8 +355,8 @@ MUTANTS = (
     Mutant(
         "a snapshot that was lost on its way is not offered again",
         RAFT + "snapshots.py",
-        "    stalled = core.now - progress.retried_at >= core.config.election_ns\n",
-        "    stalled = progress.retried_at < 0\n",
+        "core.now - progress.retried_at < core.config.election_ns:\n",
+        "progress.retried_at >= 0:\n",
         "member replaced,message loss,connection resets,kill -9",
     ),
     Mutant(
