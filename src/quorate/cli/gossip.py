@@ -7,7 +7,7 @@ import json
 from datetime import UTC, datetime
 
 from quorate.cli.connection import cluster_store, with_client
-from quorate.cli.options import add_command, add_commands, add_connection, new_parser, tls_of
+from quorate.cli.options import add_command, add_commands, add_connection, new_parser
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.cluster.probe import gossip_at
 from quorate.errors import PermissionDenied, TransportError, Unauthenticated, Unavailable
@@ -66,7 +66,7 @@ async def _ask(store: ClusterStore, arguments: argparse.Namespace) -> GossipMemb
     reason: Exception | None = None
     for address in store.addresses:
         try:
-            return await gossip_at(address, tls=tls_of(arguments))
+            return await gossip_at(address, dialer=store.dialer, patience=arguments.timeout / 3)
         except (Unauthenticated, PermissionDenied):
             # Where accounts are enabled only the leader can authenticate the client.
             return await store.gossip()

@@ -31,6 +31,8 @@ from quorate.protocol.raft.membership import (
 
 TRANSFER_SECONDS: Final = 5.0
 """How long to wait for the new leader. The old one goes on after a second without it."""
+HANDSHAKES: Final = 6
+"""A distant client needs the time of up to so many to find the new leader, and to log in."""
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -177,7 +179,8 @@ async def _transfer(store: ClusterStore, arguments: argparse.Namespace) -> int:
         )
     await store.transfer_leadership(member.id)
     try:
-        async with asyncio.timeout(min(arguments.timeout, TRANSFER_SECONDS)):
+        reconnecting = HANDSHAKES * store.dialer.handshake_seconds
+        async with asyncio.timeout(min(arguments.timeout, TRANSFER_SECONDS) + reconnecting):
             while (await store.members()).leader != member.id:  # noqa: ASYNC110  polls another process
                 await asyncio.sleep(0.05)
     except TimeoutError:

@@ -11,7 +11,7 @@ import asyncio
 import json
 import sys
 from dataclasses import asdict
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -27,6 +27,9 @@ from quorate.errors import QuorateError, StoreSealed, Unavailable, UnsupportedBy
 from quorate.kv.requests import Members, MemberStatus
 from quorate.store.health import ClusterHealth
 from quorate.store.ownership import current_ownership
+
+HANDSHAKES: Final = 12
+"""The time of so many is added to the timeout, since each step connects to nodes again."""
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -54,6 +57,7 @@ async def _status(client: AsyncClient, arguments: argparse.Namespace) -> int:
         )
     patience = arguments.timeout / 3  # a frozen node may be waited for in each of three steps
     members = await _members(store, patience, until)
+    until += HANDSHAKES * store.dialer.handshake_seconds
     asked = (_node(store, member, members.cluster_id, patience) for member in members.members)
     nodes, (data, unknown) = await asyncio.gather(asyncio.gather(*asked), _data(store, until))
     healths = await describe_health(nodes, members.cluster_id, store.dialer)
@@ -180,7 +184,7 @@ async def _members(store: ClusterStore, patience: float, until: float) -> Member
         return max(found, key=lambda answer: answer.leader != 0)
     # Where accounts are enabled, only the leader can authenticate the client.
     try:
-        async with asyncio.timeout_at(until):
+        async with asyncio.timeout_at(until + HANDSHAKES * store.dialer.handshake_seconds):
             return await store.members()
     except TimeoutError:
         raise Unavailable(store.explain()) from None

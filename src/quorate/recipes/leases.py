@@ -375,7 +375,7 @@ class LeaseKeeper:
 
     async def _is_idle(self, lease: SharedLease) -> bool:
         """Return True if the lease has no keys, and nobody asked for it during its ttl."""
-        if lease.holds or self._clock.monotonic() - lease.asked_at < lease.ttl * SECOND:
+        if lease.in_use or self._clock.monotonic() - lease.asked_at < lease.ttl * SECOND:
             return False
         return await self._is_empty(lease)
 

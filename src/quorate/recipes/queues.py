@@ -67,6 +67,8 @@ COUNT: Final = b"!"
 """The end of the key that counts how often an element was taken."""
 DUE: Final = b"!due"
 """The end of the key with the wall time of an element's last failure and its backoff, in ns."""
+PAGE_BYTES: Final = 64 * 1024
+"""After a page with more, scans read only keys: a worker needs one value, and not all."""
 TICK_SECONDS: Final = 0.001
 """Timers are not more exact: a shorter wait would end at once, and be repeated."""
 SWEPT: Final = 32
@@ -178,6 +180,7 @@ class Queue:
         """How many elements the last scan has found that were not free."""
         self._waiting = WaitingSpans()
         self._scanning = 0
+        self._has_large = False
         """How many tasks look for an element through this object now."""
         self._tried: dict[bytes, float] = {}
         """The last elements that these tasks have tried, and the revision at which each was taken:
@@ -271,22 +274,22 @@ class Queue:
         try:
             while True:
                 lease = await self._keeper.lease(self._ttl)
-                with lease:
-                    self._scanning += 1
-                    try:
+                self._scanning += 1
+                try:
+                    with lease:
                         taken, began, pause = await self._scan(lease)
-                    finally:
-                        self._scanning -= 1
-                    if taken is not None:
-                        return taken
-                    # One idle task of a client watches, so that an element wakes no others.
-                    if not has_turn and not self._turns.begin(self._claims):
-                        await in_time(self._turns.enter(self._claims), until, what)
-                        has_turn = True
-                        continue
+                finally:
+                    self._scanning -= 1
+                if taken is not None:
+                    return taken
+                # One idle task of a client watches, so that an element wakes no others.
+                if not has_turn and not self._turns.begin(self._claims):
+                    await in_time(self._turns.enter(self._claims), until, what)
                     has_turn = True
-                    if lease.proven:
-                        await in_time(self._wait(began, pause), until, what)
+                    continue
+                has_turn = True
+                if lease.proven:
+                    await in_time(self._wait(began, pause), until, what)
         finally:
             if has_turn:
                 self._turns.exit(self._claims)
@@ -297,11 +300,13 @@ class Queue:
         taken, began, pause = None, 0, math.inf
         # A power of two, so that tasks which scan together ask the same.
         limit = min(1 << (self._busy + self._scanning + AT_ONCE).bit_length(), SCAN_ELEMENTS)
+        content = Content.KEYS if self._has_large else Content.FULL
         while start is not None and taken is None:
             now = self._clock.monotonic() / SECOND
             start, skipped_for = self._waiting.skip(start, now)
-            everything = Range(start, prefix_end(self._elements), limit=limit)
+            everything = Range(start, prefix_end(self._elements), limit=limit, content=content)
             page = await read_page(self._store, everything)
+            self._has_large |= sum(len(each.value) for each in page.items) > PAGE_BYTES
             began = began or page.revision
             end = page.items[-1].key + b"\x00" if page.more else None
             items = list(filter(self._is_element, page.items))
@@ -321,7 +326,23 @@ class Queue:
                 min(pause, wait, max(skipped_for, TICK_SECONDS)),
                 SCAN_ELEMENTS,
             )
+        if taken is not None and content is Content.KEYS:
+            taken = await self._with_value(taken)
         return taken, began, pause
+
+    async def _with_value(self, taken: _Taken) -> _Taken | None:
+        """Read the value of an element that a scan without values has taken."""
+        try:
+            found = await self._store.get(taken.item.key)
+        except BaseException:
+            await self._give_back(taken, failed=False)
+            raise
+        if found is None or found.create_revision != taken.item.create_revision:
+            await self._give_back(taken, failed=False)
+            return None
+        self._has_large = len(found.value) * SCAN_ELEMENTS > PAGE_BYTES
+        taken.element.value = found.value
+        return _Taken(found, taken.element)
 
     async def _wait(self, revision: int, pause: float) -> None:
         """Wait for an element that is new or returned since `revision`, or for a backoff to end."""
@@ -515,6 +536,8 @@ class Queue:
     async def _set_aside(self, item: KeyValue, tries: int) -> None:
         claim = self._claim_of(item.key)
         place = item.key.removeprefix(self._elements)
+        if not item.value:  # the scan may have left it out
+            item = await self._store.get(item.key) or item
         await self._store.commit(
             when=[
                 version(claim) == 0,

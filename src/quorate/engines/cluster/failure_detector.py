@@ -62,6 +62,8 @@ class SilenceDetector:
         self._timer = IdleTimer(
             TICK_SECONDS, ticks, on_silent, has_progressed=self._has_heard, on_idle=self._probe
         )
+        self.on_doubt: Callable[[], None] = lambda: None
+        """Called when a ping is overdue."""
         self._received = 0
         self._large_request = 0
         self._last_request = self._watched = 0
@@ -77,8 +79,8 @@ class SilenceDetector:
 
     def sent(self, request: int, size: int) -> None:
         """Note a request of `size` bytes. The silence before it does not count."""
-        self._last_request = request
-        if size >= LARGE_REQUEST_BYTES:
+        self._last_request = request or self._last_request
+        if size >= LARGE_REQUEST_BYTES and not self._connection.path.has_receipts:
             self._large_request = request
         if not self._timer.is_running:
             self._received = self._connection.received_bytes
@@ -129,6 +131,8 @@ class SilenceDetector:
             self._ping()
         elif ticks == DIAL_TICK and self._large_request in self._waiting:
             self._scope.clean_up(self._ping_by_handshake(), "ping")
+        if ticks == DIAL_TICK + self._trip_ticks // 2:
+            self.on_doubt()
 
     async def _ping_by_handshake(self) -> None:
         """Ping over a new connection, since a node of an earlier release sends no receipts."""

@@ -442,6 +442,7 @@ class LeaderLink:
         self._connection = connection
         self._connecting = False
         self._silent = ""
+        self._progress.note_connection(connection.path.round_trip)
         self._detector = SilenceDetector(
             connection,
             self.address,

@@ -98,6 +98,8 @@ class NodeLink:
         """Called with the addresses of all members when the node tells them."""
         self.on_down: Callable[[str], None] = lambda _: None
         """Called with the address when the node is silent or can't be reached."""
+        self.on_doubt: Callable[[], None] = lambda: None
+        """Called when the node has been silent for half as long as it may."""
 
     @property
     def is_open(self) -> bool:
@@ -138,6 +140,11 @@ class NodeLink:
         """Connect if needed, and log in. Callers share a login: a node keeps one challenge."""
         if not self._opening:
             self._opening = self._scope.clean_up(self._open(), "connect")
+
+    def check(self) -> None:
+        """Find out whether the connection still works, although it owes no answer."""
+        if self._silence is not None and self.is_open:
+            self._silence.sent(0, 0)
 
     def renew_login(self) -> None:
         """Show a new token on the open connection, which keeps its transactions."""
@@ -192,6 +199,7 @@ class NodeLink:
             self.on_down(self.address)
             raise
         self.is_silent, self.versions = False, welcome.services
+        self.progress.note_connection(connection.path.round_trip)
         connection.on_large, connection.receipt = self._take, RECEIPT
         self._connection = connection
         self._silence = SilenceDetector(
@@ -204,6 +212,7 @@ class NodeLink:
             on_silent=self._leave,
             progress=self.progress,
         )
+        self._silence.on_doubt = self.on_doubt
         self.on_members(welcome.members)
 
     def _send(self, attempt: Attempt) -> None:

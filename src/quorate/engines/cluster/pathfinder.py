@@ -93,6 +93,11 @@ class Pathfinder(Dialer):
         outcome[0].on_frames, outcome[0].on_lost = on_frames, on_lost
         return outcome
 
+    @property
+    def handshake_seconds(self) -> float:
+        """How long the last handshake took, with all its round trips; 0 before the first."""
+        return self._took.get("", 0.0)
+
     def is_detoured(self, address: str) -> bool:
         """Return True if a node was last reached at another address than its own."""
         return address in self._detour_until
@@ -110,6 +115,12 @@ class Pathfinder(Dialer):
         if not self._took and len(self._seeds) == 1:
             return ONLY_SEED_SECONDS
         return PATIENCE_SECONDS + SLOWER * max(self._took.get(each, 0.0) for each in (address, ""))
+
+    def _head_start(self, address: str, now: float) -> float:
+        """Return 0 for a node that was not tried yet, if another has just needed a detour."""
+        if address not in self._took and any(now < each for each in self._detour_until.values()):
+            return 0.0
+        return HEAD_START_SECONDS + self._took.get("", 0.0)
 
     def _paths(self, address: str, now: float) -> list[str]:
         """Return the addresses to connect to, in their order."""
@@ -131,8 +142,7 @@ class Pathfinder(Dialer):
                     tries[at] = self._scope.spawn(self._try(at, address, hello), "dial")
                 if not (running := [each for each in tries.values() if not each.done()]):
                     break
-                head_start = HEAD_START_SECONDS + self._took.get("", 0.0) if paths else None
-                await wait_for_one(head_start, *running)
+                await wait_for_one(self._head_start(address, now()) if paths else None, *running)
         finally:
             for each in tries.values():
                 if each is not winner:

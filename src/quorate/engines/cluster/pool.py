@@ -374,7 +374,13 @@ class NodePool:
         link.progress = Progress(self.timeout, self.progress)
         link.on_members = self.nodes.learn
         link.on_down = self.nodes.avoid
+        link.on_doubt = self._check_links
         return link
+
+    def _check_links(self) -> None:
+        """A NAT forgets all connections at once, and a call would wait for each in turn."""
+        for link in self._links.values():
+            link.check()
 
 
 class _Call:

@@ -16,6 +16,7 @@ import msgspec
 
 from quorate.engines.cluster.login import Login
 from quorate.engines.cluster.node_link import NodeLink
+from quorate.engines.cluster.pathfinder import SLOWER, Pathfinder
 from quorate.engines.cluster.pool import log_failure
 from quorate.errors import UnsupportedByEngine
 from quorate.kv.commands import Refusal
@@ -56,6 +57,8 @@ from quorate.store.types import Range, RangeResult, ReadConsistency
 FRAME_BYTES_MAX: Final = 16 * 1024 * 1024
 LOGIN_SECONDS: Final = 2.0
 """The time added for a login, which hashes the password."""
+HANDSHAKES: Final = 2
+"""The time of so many handshakes is added once the first has succeeded."""
 _decode: Final = msgspec.msgpack.Decoder(
     HealthReport
     | Status
@@ -140,10 +143,14 @@ async def members_at(
 
 
 async def gossip_at(
-    address: str, *, tls: TlsConfig | None = None, patience: float = 1.0
+    address: str,
+    *,
+    tls: TlsConfig | None = None,
+    dialer: Dialer | None = None,
+    patience: float = 1.0,
 ) -> GossipMembers:
     """Return the members that a node sees through gossip. This needs no leader."""
-    async with _connected(address, 0, tls, patience) as node:
+    async with _connected(address, 0, dialer or tls, patience) as node:
         members = await node.ask(AskGossip)
         assert isinstance(members, GossipMembers)
         return members
@@ -187,9 +194,20 @@ async def _connected(
     login = Login(credentials, real_ports().background) if credentials else None
     scope = TaskScope(log_failure)
     link = NodeLink(address, dialer, hello, _decode, scope=scope, login=login)
-    seconds = patience + (LOGIN_SECONDS if login else 0.0)
+    loop = asyncio.get_running_loop()
+    began, seconds = loop.time(), patience + (LOGIN_SECONDS if login else 0.0)
+    if isinstance(dialer, Pathfinder):
+        seconds += SLOWER * dialer.handshake_seconds
     try:
-        async with asyncio.timeout(seconds):
+        async with asyncio.timeout(seconds) as limit:
+
+            def extend(_: object) -> None:
+                # The patience is for the node. On a long link, the way there comes on top.
+                if (when := limit.when()) is not None and not limit.expired():
+                    limit.reschedule(when + HANDSHAKES * (loop.time() - began))
+                link.on_members = lambda _: None
+
+            link.on_members = extend
             yield link
     except TimeoutError:
         raise no_answer(address, seconds) from None

@@ -1,7 +1,8 @@
 """The rule by which deadlines follow progress: time in a backlog does not count as waiting.
 
 A connection has a backlog while a ping is overdue, and other bytes keep coming: the ping is behind
-data that is moving. `SilenceDetector` finds that out.
+data that is moving. `SilenceDetector` finds that out. Connecting to a distant node counts as a
+backlog too: through a tunnel and with TLS it takes up to ten round trips, and a call may need two.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ BACKLOGS_MAX: Final = 2
 """A call waits for so many backlogs after its deadline: one holds its request, and one its answer.
 
 Without a limit, other calls' data would keep a call alive that no node is going to answer."""
+FAR_SECONDS: Final = 0.05
+"""A node counts as distant if the round trip to it is longer."""
 
 
 class Overdue(Protocol):
@@ -40,6 +43,12 @@ class Progress:
     def note(self) -> None:
         """Note that a backlog has advanced."""
         self.moved_at = self._whole.moved_at = asyncio.get_running_loop().time()
+
+    def note_connection(self, round_trip: float) -> None:
+        """Note that a new connection is ready for requests."""
+        if round_trip > 2 * FAR_SECONDS:
+            self.backlogs += 1
+            self.note()
 
     def extension(self, call: Overdue) -> float:
         """Return how many more seconds a call gets. With 0 or less, it ends."""

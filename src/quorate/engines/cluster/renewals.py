@@ -1,7 +1,8 @@
 """Keeps the renewals of leases from waiting behind a client's own data.
 
 A renewal that is late is sent again, on a second connection that carries nothing else. Most clients
-never need it. To renew a lease twice does no harm.
+never need it. A distant one opens it with its first lease, and sends each renewal on both, since
+connecting would take too long once its link is full. To renew a lease twice does no harm.
 """
 
 from __future__ import annotations
@@ -12,10 +13,9 @@ from contextlib import contextmanager
 from typing import Final
 
 from quorate.engines.cluster.leader_link import LeaderLink, Pending
+from quorate.engines.cluster.progress import FAR_SECONDS
 
 LATE_SECONDS: Final = 0.25
-FAR_SECONDS: Final = 0.05
-"""With a longer round trip, each renewal is sent twice at once: connecting would take too long."""
 
 
 class Renewals:
@@ -24,6 +24,12 @@ class Renewals:
     def __init__(self, link: LeaderLink) -> None:
         self._link = link
         self._second: LeaderLink | None = None
+
+    def prepare(self) -> None:
+        """Open the second connection now, if the leader is distant."""
+        if self._second is None and self._link.round_trip > FAR_SECONDS:
+            self._second = self._link.twin()
+            self._second.connect()
 
     @contextmanager
     def hurrying(self, renewal: Pending) -> Iterator[None]:

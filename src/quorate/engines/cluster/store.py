@@ -317,6 +317,7 @@ class ClusterStore:
         """Grant a lease with an id chosen by the caller. Raises LeaseExists if it is taken."""
         given = min(max(ttl, self._limits.lease_ttl_min), self._limits.lease_ttl_max)
         await self._writer.write(GrantLease(lease, int(given * 1000)), 32)
+        self._renewals.prepare()
         return Grant(lease, int(given * 1000) / 1000)
 
     async def keep_alive(self, lease: int) -> float:

@@ -207,6 +207,8 @@ class Path(NamedTuple):
     """How long the answer to the hello took, in seconds."""
     node: tuple[int, int] = (0, 0)
     """The ids of the cluster and of the node that have answered."""
+    has_receipts: bool = False
+    """Whether that node confirms a large frame while it arrives. Earlier releases don't."""
 
 
 class Connection(asyncio.Protocol):

@@ -89,7 +89,9 @@ class Dialer:
             await _drop(connection)
             raise
         node = welcome.cluster_id, welcome.node_id
-        connection.path = Path(address, is_forwarded, handshake.seconds, node)
+        connection.path = Path(
+            address, is_forwarded, handshake.seconds, node, bool(welcome.address)
+        )
         return connection, welcome
 
     async def _begin_anew(
