@@ -30,7 +30,7 @@ NEEDS = {
             RunStatements, RunInTransaction, OpenStream, ReadStream, AskChangedRows, ListDatabases,
             DeleteDatabase, SetDatabaseCopies, ControlLoad, WriteUpload, FinishUpload, InspectCopy,
             ExportCopy, PinState, SavePinned, UnpinState, CheckCopies, RecoverDatabase,
-            WriteChunk, ReadChunk, DropChunks, DescribeDisk, LocateFile,
+            WriteChunk, ReadChunk, DropChunks, DescribeDisk, LocateFile, SharePiece, TakePiece,
             streams.Write, Fetch, Inspect, DescribeTopics, CreateTopic, AlterTopic, DeleteTopic,
             RecoverShard,
             ReadZnode, PutZnode, DeleteZnode, PinZnodes, ReadPinned, UnpinZnodes, StageZnodes,

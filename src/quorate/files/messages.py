@@ -58,5 +58,13 @@ class ReplaceEntry(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1
     value: bytes
 
 
+class AskShared(AskPiece, frozen=True, tag=145):
+    """Asks for the data of a `SharePiece`."""
+
+
+class Shared(Piece, frozen=True, tag=146):
+    """The answer to that. It has no checksums, because the client's count."""
+
+
 FileMessage: TypeAlias = AskPiece | Piece | TakeChunk | Taken | ReplaceEntry
-FILE_MESSAGES = (AskPiece, Piece, TakeChunk, Taken, ReplaceEntry)
+FILE_MESSAGES = (AskPiece, Piece, TakeChunk, Taken, ReplaceEntry, AskShared, Shared)

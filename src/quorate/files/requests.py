@@ -19,6 +19,8 @@ LOCATES: Final = 2
 """The version of the service from which nodes know `LocateFile`."""
 RETAINS: Final = 3
 """The version from which their gateways for S3 know object lock, and conditions in policies."""
+SHARES: Final = 4
+"""The version from which they know `SharePiece` and `TakePiece`, and the messages for those."""
 
 
 class WriteChunk(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=400):
@@ -75,6 +77,16 @@ class LocateFile(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=404
     """The last known key of its entry. A file that was not renamed itself is only found by it."""
 
 
+class SharePiece(WriteChunk, frozen=True, tag=405):
+    """Also lets the node keep the bytes for the chunk's other nodes."""
+
+
+class TakePiece(WriteChunk, frozen=True, tag=406):
+    """Comes without its data, which the node gets from the node `source`."""
+
+    source: int = 0
+
+
 ChunkRequest: TypeAlias = WriteChunk | ReadChunk | DropChunks | DescribeDisk
 FileRequest: TypeAlias = ChunkRequest | LocateFile
 FILE_REQUESTS: Final = (WriteChunk, ReadChunk, DropChunks, DescribeDisk, LocateFile)
@@ -116,7 +128,14 @@ class FilePath(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=403):
     names: tuple[bytes, ...]
 
 
-FileAnswer: TypeAlias = ChunkWritten | ChunkBlocks | DiskState | FilePath
+class Missing(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=404):
+    """The node did not get the data for a `TakePiece`. They `may_come` if the source answers."""
+
+    id: int
+    may_come: bool
+
+
+FileAnswer: TypeAlias = ChunkWritten | ChunkBlocks | DiskState | FilePath | Missing
 FileResponse: TypeAlias = FileAnswer | Failed
 
 

@@ -59,6 +59,10 @@ class Grace:
             self._timer = IdleTimer(seconds / TICKS, TICKS, self._on_end)
             self._timer.start()
 
+    def restart(self) -> None:
+        """Leave out the time so far, because the piece is sent anew."""
+        self._begun = self._loop.time()
+
     def close(self) -> None:
         """Stop counting."""
         if self._timer is not None:

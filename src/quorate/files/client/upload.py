@@ -16,6 +16,7 @@ from quorate.files.checksums import sums_of
 from quorate.files.client.chunk_router import ChunkRouter
 from quorate.files.client.download import Place, fetch
 from quorate.files.client.late_nodes import Grace
+from quorate.files.client.relay import Relay
 from quorate.files.client.replay_buffer import LocalCopy, ReplayBuffer
 from quorate.files.entries import CHUNK_BYTES, Extent, extent_of, permit_key
 from quorate.files.requests import PIECE_BYTES, DropChunks, WriteChunk
@@ -56,9 +57,10 @@ class Permit(msgspec.Struct, eq=False):
 class _Chunk:
     """A chunk on its way."""
 
-    def __init__(self, number: int, pieces: ReplayBuffer) -> None:
+    def __init__(self, number: int, pieces: ReplayBuffer, router: ChunkRouter) -> None:
         self.number = number
         self.pieces = pieces
+        self.relay = Relay(router)
         self.holders: dict[int, None] = {}
         """The nodes that have all its pieces so far."""
         self.enough = 1
@@ -166,7 +168,7 @@ class Upload:
         if len(chunk.holders) > wanted // 2:
             return
         others = [node for node in nodes if node not in chunk.holders]
-        more, count = _Chunk(chunk.number, chunk.pieces), wanted - len(chunk.holders)
+        more, count = _Chunk(chunk.number, chunk.pieces, self._router), wanted - len(chunk.holders)
         more.holders, spares = dict.fromkeys(others[:count]), tuple(others[count:])
         enough, first = wanted // 2 + 1, chunk.number * CHUNK_BYTES
         more.enough = enough - len(chunk.holders)
@@ -215,10 +217,12 @@ class Upload:
             chunk = self._chunks[-1]
             # The first piece decides which nodes get the others, and the last closes the chunk.
             await chunk.wait(0 if ends or offset == PIECE_BYTES else WINDOW - 1)
+            if offset == PIECE_BYTES and not ends:
+                await chunk.relay.choose()
             await self._repair(chunk, begun)
         else:
             await self._wait_for_disks(CHUNKS_AHEAD)
-            chunk = _Chunk(number, ReplayBuffer(enabled=self.replays))
+            chunk = _Chunk(number, ReplayBuffer(enabled=self.replays), self._router)
             spares = await self._place(chunk)
             self._chunks.append(chunk)
             self._unstored.append(chunk)
@@ -261,7 +265,7 @@ class Upload:
 
     async def _replay(self, chunk: _Chunk) -> None:
         # Until it is through, the chunk counts as lost.
-        again = _Chunk(chunk.number, chunk.pieces)
+        again = _Chunk(chunk.number, chunk.pieces, self._router)
         try:
             spares = await self._place(again)
             for offset, data in chunk.pieces:
@@ -347,7 +351,7 @@ class Upload:
             self._nodes[node] = None
             try:
                 async with waiting[node]:
-                    told = await self._router.write(node, make, data)
+                    told = await chunk.relay.write(node, holders, make, data, grace)
                 self._told = max(self._told, told)
             except QuorateError as error:
                 # The others go on. A new copy is made later.

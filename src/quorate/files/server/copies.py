@@ -10,12 +10,15 @@ from contextlib import aclosing, contextmanager
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from quorate.errors import StorageError
 from quorate.files.checksums import are_right
-from quorate.files.messages import AskPiece, FileMessage, Piece, TakeChunk, Taken
-from quorate.files.requests import PIECE_BYTES
+from quorate.files.messages import AskPiece, AskShared, FileMessage, Piece, Shared, TakeChunk, Taken
+from quorate.files.requests import PIECE_BYTES, SERVICE, SHARES, Missing, TakePiece
 from quorate.files.server.chunk_store import Claim
-from quorate.files.server.service import FileService, Place
+from quorate.files.server.service import FileService, Place, Tell
+from quorate.files.server.shared_pieces import ARRIVAL_SECONDS, SharedPieces
 from quorate.hosting.peers import Peers
 from quorate.hosting.scrub import paced
 from quorate.runtime.concurrency.tasks import TaskScope, result_of
@@ -31,6 +34,8 @@ CHUNK_SECONDS: Final = 10.0
 PIECES_AHEAD: Final = 16
 """So many pieces may be on their way to this node, besides one of each chunk."""
 VERIFIED_MAX: Final = 1_000
+WAITING_MAX: Final = 48
+"""With more open questions, it asks for no shared piece: those could overflow a link's queue."""
 
 
 class Copies:
@@ -43,6 +48,7 @@ class Copies:
         scope: TaskScope,
         peers: Peers,
     ) -> None:
+        self.shared = SharedPieces()
         self._peers = peers
         self._pieces_ahead = 0
         self._service = service
@@ -57,7 +63,9 @@ class Copies:
 
     def received(self, sender: int, message: FileMessage) -> None:
         """Process a message of another node."""
-        if isinstance(message, AskPiece):
+        if isinstance(message, AskShared):
+            self._scope.spawn(self.shared.give(message, partial(self._post, sender)), "files-share")
+        elif isinstance(message, AskPiece):
             self._give(sender, message)
         elif isinstance(message, TakeChunk):
             self._scope.spawn(self._take(sender, message), "files-copy")
@@ -65,6 +73,24 @@ class Copies:
             waiting = self._waiting.pop(message.number, None)
             if waiting is not None and not waiting.done():
                 waiting.set_result(message)
+
+    async def write_shared(self, request: TakePiece, tell: Tell) -> None:
+        """Get a piece's data from another node, and write them as if the client had sent them."""
+        peers, source = self._peers, request.source
+        with self._answer() as (number, answer):
+            if (
+                len(self._waiting) <= WAITING_MAX
+                and (peers.version(source, SERVICE) or 0) >= SHARES
+            ):
+                self._post(source, AskShared(number, request.file, request.chunk, request.offset))
+                seconds = 2 * ARRIVAL_SECONDS + peers.round_trip(source)
+                await asyncio.wait((answer,), timeout=seconds)
+                while not answer.done() and peers.is_moving(source):
+                    await asyncio.wait((answer,), timeout=seconds)
+        if answer.done() and isinstance(found := answer.result(), Shared) and found.is_here:
+            self._service.serve(replace(request, data=memoryview(found.data)), tell)
+        else:
+            tell(Missing(request.id, may_come=answer.done()))
 
     async def place(
         self, node: int, place: Place, source: int, entry: bytes, revision: int

@@ -16,11 +16,11 @@ from typing import ClassVar, Final
 
 from quorate.errors import QuorateError, StorageError, TableDamaged
 from quorate.files.entries import ENTRIES, WRITERS, Entry, left_key
-from quorate.files.messages import FILE_MESSAGES, FileMessage, Piece, ReplaceEntry
+from quorate.files.messages import FILE_MESSAGES, FileMessage, Piece, ReplaceEntry, Shared
 from quorate.files.requests import (
     FILE_REQUESTS,
-    RETAINS,
     SERVICE,
+    SHARES,
     ChunkBlocks,
     ChunkRequest,
     ChunkWritten,
@@ -30,6 +30,8 @@ from quorate.files.requests import (
     FileResponse,
     LocateFile,
     ReadChunk,
+    SharePiece,
+    TakePiece,
     WriteChunk,
     encode_blocks,
 )
@@ -80,14 +82,15 @@ class Files(Service):
 
     name = SERVICE
     unit = "files"
-    version = RETAINS
+    version = SHARES
     requests: ClassVar[Mapping[type, str]] = {
         **dict.fromkeys(FILE_REQUESTS, ""),
-        WriteChunk: "file_write",
+        **dict.fromkeys((WriteChunk, SharePiece, TakePiece), "file_write"),
         ReadChunk: "file_read",
     }
     messages = FILE_MESSAGES
     bulk_messages = (Piece,)
+    unordered_messages = (Shared,)
 
     def __init__(self, host: Host, groups: Groups) -> None:
         super().__init__(host, groups)
@@ -159,7 +162,11 @@ class Files(Service):
             self._scope.spawn(self._locate(request, caller), "files-locate")
         elif isinstance(request, DropChunks) and self._machine.guarded_by(request.file):
             caller.reply(ChunkWritten(request.id))  # it was published a moment ago
+        elif isinstance(request, TakePiece) and self._copies is not None:
+            self._scope.spawn(self._copies.write_shared(request, caller.reply), "files-take")
         elif self._service is not None:
+            if isinstance(request, SharePiece) and self._copies is not None:
+                self._copies.shared.keep(request)
             self._service.serve(request, caller.reply)
         else:
             self._waiting.append((request, caller.reply))
