@@ -136,7 +136,8 @@ async def _ask(
 
 async def _answer(address: str, entry: str, tls: TlsConfig | None) -> Answer:
     start, clock = time.perf_counter(), time.time()
-    status = await probe(entry, 0, tls=tls, wanted=address, patience=PROBE_TIMEOUT_SECONDS)
+    patience = PROBE_TIMEOUT_SECONDS * (1 if entry == address else 2)  # two handshakes
+    status = await probe(entry, 0, tls=tls, wanted=address, patience=patience)
     took = time.perf_counter() - start
     ahead = status.time_ms / 1000 - clock - took / 2 if status.time_ms else 0.0
     return Answer(status, ahead, took / 2, entry)

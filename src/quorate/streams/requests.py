@@ -105,6 +105,8 @@ class Inspect(_Message, frozen=True, tag=506):
     shard: int
     partitions: tuple[tuple[Partition, int], ...]
     wants_producers: bool = False
+    age_ms: int = 0
+    """If it is set, `found` is the first batch that was appended within so long a time."""
 
 
 class RecoverShard(RecoverGroup, frozen=True, tag=507):

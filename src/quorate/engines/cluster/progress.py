@@ -15,6 +15,8 @@ BACKLOGS_MAX: Final = 2
 """A call waits for so many backlogs after its deadline: one holds its request, and one its answer.
 
 Without a limit, other calls' data would keep a call alive that no node is going to answer."""
+MOMENT_SECONDS: Final = 2.5
+"""A ping shows a backlog within this time, if the round trip is below a second."""
 FAR_SECONDS: Final = 0.05
 """A node counts as distant if the round trip to it is longer."""
 
@@ -39,6 +41,11 @@ class Progress:
         self.backlogs = 0
         """How many have ended."""
         self._timeout = timeout
+
+    @property
+    def is_moving(self) -> bool:
+        """Whether a backlog has advanced a moment ago."""
+        return asyncio.get_running_loop().time() - self.moved_at < MOMENT_SECONDS
 
     def note(self) -> None:
         """Note that a backlog has advanced."""

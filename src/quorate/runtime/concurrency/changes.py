@@ -11,6 +11,7 @@ from types import TracebackType
 from typing import Any, Final, Generic, TypeVar, cast
 
 from quorate.errors import InvalidRequest
+from quorate.runtime.concurrency.stopping import stopping_after
 from quorate.runtime.concurrency.tasks import ended, ignore_error
 from quorate.runtime.interpreter.process_bound import OwningProcess, not_picklable
 
@@ -35,7 +36,13 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
     _next: asyncio.Task[list[Item]] | None = None
     """Python also finalizes an object whose constructor was interrupted."""
 
-    def __init__(self, pages: AsyncGenerator[list[Item], None], timeout: float | None) -> None:
+    def __init__(
+        self,
+        pages: AsyncGenerator[list[Item], None],
+        timeout: float | None,
+        is_moving: Callable[[], bool] | None = None,
+    ) -> None:
+        self._is_moving = is_moving
         self._pages = pages
         self._timeout = timeout
         self._process = OwningProcess()
@@ -56,10 +63,9 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
             self._items.clear()
             return page
         task = self.fetch()
-        try:
-            async with asyncio.timeout(self._timeout):
-                await ended(task)
-        except TimeoutError:
+        async with stopping_after(self._timeout, self._is_moving):
+            await ended(task)
+        if not task.done():
             return []
         self._next = None
         return task.result()

@@ -94,6 +94,17 @@ class Broker(Protocol):
     ) -> Sequence[PartitionInfo]:
         """Return the current state of partitions, each with a time to find or `NO_TIME`."""
 
+    async def inspect_since(
+        self, shard: int, partitions: Sequence[tuple[Partition, int]], since: float
+    ) -> Sequence[PartitionInfo]:
+        """Do that, and if possible find the first batch that came after `since`, a loop's time."""
+        del since
+        return await self.inspect(shard, partitions)
+
+    def is_moving(self) -> bool:
+        """Return whether a request or its answer is on a slow way, and advances."""
+        return False
+
     async def leader_of(self, shard: int) -> str:
         """Return the address of the node that leads a shard; "" if there are no nodes."""
 

@@ -172,6 +172,22 @@ class ClusterBroker(Broker):
         found: list[PartitionInfo] = answer.partitions
         return found
 
+    async def inspect_since(
+        self, shard: int, partitions: Sequence[tuple[Partition, int]], since: float
+    ) -> Sequence[PartitionInfo]:
+        """Tell the leader how long ago that was: connecting may have taken seconds."""
+        now = asyncio.get_running_loop().time
+
+        def make(number: int) -> Inspect:
+            return Inspect(number, shard, tuple(partitions), age_ms=int((now() - since) * 1000))
+
+        found: list[PartitionInfo] = (await self._pool.call(self._shards[shard], make)).partitions
+        return found
+
+    def is_moving(self) -> bool:
+        """Return whether a connection has had a backlog that advanced a moment ago."""
+        return self._pool.progress.is_moving
+
     async def producers(
         self, shard: int, partitions: Sequence[tuple[Partition, int]]
     ) -> Sequence[PartitionInfo]:

@@ -91,6 +91,7 @@ class Consumer:
         self._starts = StartFinder(
             source.context.broker, self._scope, self.news.set, waits=wanted.wait
         )
+        self._starts.since = asyncio.get_running_loop().time()
         self._lacks_starts = False
         self._membership: Membership | None = None
         if wanted.group is not None:
@@ -112,7 +113,7 @@ class Consumer:
         """
         self._process.check()
         has_more = False
-        async with stopping_after(self._wanted.timeout):
+        async with stopping_after(self._wanted.timeout, self._source.context.broker.is_moving):
             has_more = await self._advance(count)
         return has_more  # noqa: RET504  the limit may end the block
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 
 from quorate.errors import FileDamaged, InvalidRequest, LimitExceeded, OutcomeUnknown, QuorateError
 from quorate.streams.client.broker import Broker
@@ -27,16 +28,19 @@ def error_of(partition: Partition, code: Code, message: str) -> QuorateError:
 
 
 async def inspect_all(
-    broker: Broker, topic: TopicRecord, indexes: Sequence[int] | None = None, time: int = NO_TIME
+    broker: Broker,
+    topic: TopicRecord,
+    indexes: Sequence[int] | None = None,
+    time: int = NO_TIME,
+    since: float = 0.0,
 ) -> list[PartitionInfo]:
     """Return the state of some partitions of a topic, or of all. Raises their errors."""
     wanted = range(len(topic.shards)) if indexes is None else indexes
     by_shard: dict[int, list[int]] = {}
     for index in wanted:
         by_shard.setdefault(topic.shards[index], []).append(index)
-    asked = (
-        broker.inspect(s, [(topic.partition(i), time) for i in e]) for s, e in by_shard.items()
-    )
+    inspect = partial(broker.inspect_since, since=since) if since else broker.inspect
+    asked = (inspect(s, [(topic.partition(i), time) for i in e]) for s, e in by_shard.items())
     answers = await asyncio.gather(*asked, return_exceptions=True)
     found: dict[int, PartitionInfo] = {}
     for own, answer in zip(by_shard.values(), answers, strict=True):

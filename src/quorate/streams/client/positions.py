@@ -36,13 +36,16 @@ def is_earliest(start: Start, index: int) -> bool:
 
 
 async def offsets_at(
-    broker: Broker, topic: TopicRecord, indexes: Sequence[int], start: Start
+    broker: Broker, topic: TopicRecord, indexes: Sequence[int], start: Start, since: float = 0.0
 ) -> list[int]:
-    """Return the offset of a position in each of some partitions."""
+    """Return the offset of a position in each of some partitions.
+
+    With `since`, a time of the loop, "latest" is where the partitions ended then.
+    """
     if isinstance(start, int):
         return [start] * len(indexes)
     time = milliseconds(start) if isinstance(start, datetime) else NO_TIME
-    found = await inspect_all(broker, topic, indexes, time)
+    found = await inspect_all(broker, topic, indexes, time, since if start == "latest" else 0.0)
     if isinstance(start, Mapping):
         if unknown := [index for index in start if index >= len(topic.shards)]:
             raise InvalidRequest(f"the topic {topic.name!r} has no partition {unknown[0]}")

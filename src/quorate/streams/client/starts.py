@@ -37,6 +37,8 @@ class StartFinder:
         self._wake = wake
         self._waits = waits
         self._checks = checks
+        self.since = 0.0
+        """The time of the loop that "latest" refers to; 0: when a shard is asked."""
         self._asked: set[int] = set()
         self._found: dict[int, int] = {}
 
@@ -75,7 +77,7 @@ class StartFinder:
     async def _offsets(
         self, topic: TopicRecord, indexes: list[int], start: Start
     ) -> dict[int, int]:
-        found = await offsets_at(self._broker, topic, indexes, start)
+        found = await offsets_at(self._broker, topic, indexes, start, self.since)
         if self._checks and isinstance(start, int | Mapping):
             await check_reached(self._broker, topic, indexes, found)
         return dict(zip(indexes, found, strict=True))

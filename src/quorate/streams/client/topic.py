@@ -161,7 +161,7 @@ class Topic(Generic[Value]):
         stopped. Use `consume` to read older messages, or to share them within a group. Added
         partitions are noticed after a few seconds. Raises InvalidRequest if the topic is dropped.
         """
-        return Changes(self.batches(start="latest"), timeout)
+        return Changes(self.batches(start="latest"), timeout, self._context.broker.is_moving)
 
     async def work(  # noqa: PLR0913  those of `consume`, and how to handle failures
         self,

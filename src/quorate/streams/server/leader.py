@@ -278,9 +278,17 @@ class ShardLeader:
         return results
 
     async def _inspect(self, request: Inspect) -> Inspected | Failed | None:
+        arrived_ms = self._host.time.stamp_ms
         if not await self._is_confirmed():
             return None
         results = await self._shard.inspect(request.partitions)
+        if request.age_ms > 0:
+            period = arrived_ms - request.age_ms, self._host.time.stamp_ms
+            found = self._shard.appended_between(*period)
+            results = [
+                msgspec.structs.replace(info, found=found.get(partition))
+                for partition, info in zip(partitions_of(request), results, strict=True)
+            ]
         if any(each.code is Code.STORAGE for each in results):
             replica = self._replica
             if not replica.lacks_room_to_repair:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from itertools import takewhile
 from operator import itemgetter
 from typing import Final, Protocol, TypeAlias
 
@@ -27,6 +29,8 @@ from quorate.streams.server.partition_log import PartitionLog, window
 from quorate.streams.server.segments import RangeDamaged
 from quorate.streams.topics import Partition
 
+RECENT_APPENDS: Final = 2_048
+"""So many batches are remembered for readers who began before their request has arrived."""
 SEARCH_BYTES: Final = 256 * 1024
 EMPTY: Final = PartitionState()
 
@@ -55,6 +59,9 @@ class Shard:
         self.dropped_logs: list[PartitionLog] = []
         """Those of deleted topics, until their segments are deleted."""
         self.tail_bytes = 0
+        self._time_ms = 0
+        self._appends: deque[tuple[int, Partition, int]] = deque(maxlen=RECENT_APPENDS)
+        """The time, partition and first offset of the last batches."""
         self._reader = reader
         self._waiting: dict[Partition, dict[asyncio.Future[None], None]] = {}
 
@@ -64,7 +71,7 @@ class Shard:
 
     def apply(self, entry: Entry) -> list[Written]:
         """Apply a committed entry, and return the outcome of each command."""
-        outcomes = []
+        outcomes, self._time_ms = [], entry.time_ms
         for command in entry.commands:
             outcomes.append(self.machine.apply(command, entry.time_ms))
             if isinstance(command, Trim) and command.partition in self.logs:
@@ -77,6 +84,11 @@ class Shard:
     def state(self, partition: Partition) -> PartitionState:
         """Return the state of a partition, also before its first command."""
         return self.machine.partitions.get(partition, EMPTY)
+
+    def appended_between(self, after_ms: int, until_ms: int) -> dict[Partition, tuple[int, int]]:
+        """Return the offset and time of each partition's first batch in a very recent period."""
+        recent = takewhile(lambda each: after_ms < each[0] <= until_ms, reversed(self._appends))
+        return {partition: (offset, time) for time, partition, offset in recent}
 
     def drop(self, topic_id: int) -> None:
         """Forget the batches of a deleted topic."""
@@ -93,6 +105,7 @@ class Shard:
             self._wake(partition)
 
     def _appended(self, partition: Partition, batch: bytes, start: int, end: int) -> None:
+        self._appends.append((self._time_ms, partition, start))
         log = self.logs.get(partition)
         if log is None:
             log = self.logs[partition] = PartitionLog()
