@@ -11,7 +11,7 @@ from weakref import WeakSet
 
 import msgspec
 
-from quorate.errors import DiskFull, PermissionDenied, QuorateError, Unavailable
+from quorate.errors import ConnectionLost, DiskFull, PermissionDenied, QuorateError, Unavailable
 from quorate.files.checksums import sums_of
 from quorate.files.client.chunk_router import ChunkRouter
 from quorate.files.client.download import Place, fetch
@@ -254,6 +254,9 @@ class Upload:
             # The time in which pieces were moving does not count.
             begun, tried = (max(each, self._router.moved_at) for each in (begun, tried))
             has_time = 2 * now() - tried + RETRY_SECONDS < begun + self._router.timeout
+            # A connection that a NAT has forgotten says nothing about how long a new one takes.
+            is_lost = self._trouble is not None and type(self._trouble.__cause__) is ConnectionLost
+            has_time |= is_first and is_lost and now() < begun + self._router.timeout
             # A refusal may be old, but it does not pass within seconds.
             may_pass = is_first or isinstance(self._trouble, Unavailable)
             if not (has_time and may_pass and chunk.pieces.is_whole):
