@@ -227,3 +227,86 @@ def test_a_small_map_is_counted_in_few_round_trips() -> None:
             assert await client.map("flags").count() == 1
 
     Cluster().run(test)
+
+
+def forget_connections(cluster: Cluster) -> None:
+    """Let a NAT forget all connections that the clients have. New ones work."""
+    for stream in cluster.process.host.streams:
+        stream.is_forgotten = stream.peer.is_forgotten = True
+
+
+@pytest.mark.slow
+@every_kind
+@pytest.mark.parametrize("size", [3, 100_000])
+def test_a_call_replaces_the_connections_that_a_nat_has_forgotten(kind: Kind, size: int) -> None:
+    async def test(cluster: Cluster) -> None:
+        shape(cluster, 5, 300)
+        client = Laptop(cluster, cluster.nodes[1]).client()
+        for _ in range(2):
+            await use(kind, client)
+        await kind.write(client, "shop", b"old")
+        forget_connections(cluster)
+        await kind.write(client, "shop", MEGABYTE[-size:])
+        assert await kind.read(client, "shop") == MEGABYTE[-size:]
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+@every_kind
+def test_connecting_to_far_nodes_does_not_use_up_the_first_call(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        await cluster.enable_accounts()
+        leader = await cluster.leader_of("store")
+        follower = next(each for each in cluster.nodes if each is not leader)
+        shape(cluster, 5, 900)
+        await kind.write(Laptop(cluster, follower, elsewhere="dropped").client(ROOT), "shop", b"1")
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+def test_a_far_worker_keeps_its_lease_and_gets_only_its_own_large_jobs() -> None:
+    async def test(cluster: Cluster) -> None:
+        for _ in range(8):
+            await cluster.client().queue("jobs").put(MEGABYTE)
+        shape(cluster, 1, 600)
+        link = cluster.world.network.uplinks["clients"].inward
+        jobs = Laptop(cluster, *cluster.nodes, elsewhere="dropped").client().queue("jobs")
+        for _ in range(8):
+            async with jobs.take() as job:
+                assert (job.value, job.tries) == (MEGABYTE, 1)
+        assert link.carried_bytes < 13 * len(MEGABYTE)
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+def test_a_far_watch_of_a_topic_begins_when_it_is_called() -> None:
+    async def test(cluster: Cluster) -> None:
+        await cluster.client().topic("news").send(b"old")
+        shape(cluster, 5, 400)
+        watch = Laptop(cluster, cluster.nodes[0]).client().topic("news").watch(timeout=20)
+        first = asyncio.ensure_future(anext(watch))
+        await asyncio.sleep(0.5)
+        await cluster.run_on(cluster.nodes[0], send_from_node(cluster, b"new"))
+        assert (await first).value == b"new"
+        await watch.aclose()
+
+    async def send_from_node(cluster: Cluster, value: bytes) -> None:
+        async with cluster.client(process=cluster.nodes[0].process) as client:
+            await client.topic("news").send(value)
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+def test_the_timeout_of_a_consumer_does_not_end_a_fetch_that_is_arriving() -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client()
+        await client.topic("news").send(MEGABYTE)
+        shape(cluster, THIN_MBIT, 50)
+        with within(40):
+            assert [e.value async for e in client.topic("news").consume(timeout=5)] == [MEGABYTE]
+
+    Cluster().run(test)

@@ -73,7 +73,8 @@ def test_a_write_waits_for_a_node_that_is_a_little_later_or_that_it_needs() -> N
             assert len(await holders(client, "docs/second")) == 3
 
             other.files.capacity = other.files.used + len(CONTENT)
-            cluster.freeze(slow, seconds=1.5)
+            # Longer than the grace, but gossip can't suspect it yet: then the store would be full.
+            cluster.freeze(slow, seconds=0.9)
             await client.files.write("docs/third", 2 * CONTENT)
             assert await holders(client, "docs/third") == {id_of(leader), id_of(slow)}
 
