@@ -12,6 +12,7 @@ import pytest
 from quorate import AsyncClient, OutcomeUnknown, Unavailable
 from quorate.kv.requests import AskLeases
 from quorate.simulation.scheduler import MILLISECOND
+from quorate.simulation.wire import Uplink
 
 from .cluster import ROOT, Cluster, within
 from .kinds import Kind, every_kind
@@ -301,12 +302,56 @@ def test_a_far_watch_of_a_topic_begins_when_it_is_called() -> None:
 
 
 @pytest.mark.slow
-def test_the_timeout_of_a_consumer_does_not_end_a_fetch_that_is_arriving() -> None:
+def test_the_timeout_of_a_loop_does_not_end_it_while_an_item_is_arriving() -> None:
     async def test(cluster: Cluster) -> None:
         client = cluster.client()
-        await client.topic("news").send(MEGABYTE)
+        news, database = client.topic("news"), client.database("d")
+        await news.send(MEGABYTE)
+        await database.execute("CREATE TABLE t (b)")
+        position = await database.position()
+        await database.execute("INSERT INTO t VALUES (?)", (MEGABYTE,))
+        revision = await client.kv.put("key", MEGABYTE)
         shape(cluster, THIN_MBIT, 50)
-        with within(40):
-            assert [e.value async for e in client.topic("news").consume(timeout=5)] == [MEGABYTE]
+        loops = (
+            lambda: news.consume(timeout=1),
+            lambda: database.watch(since=position, timeout=1),
+            lambda: client.kv.watch("key", from_revision=revision, timeout=1),
+        )
+        for loop in loops:
+            with within(25):
+                assert len([each async for each in loop()]) == 1
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+@every_kind
+def test_more_answers_than_a_node_queues_arrive_once(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client()
+        await kind.write(client, "shop", MEGABYTE)
+        shape(cluster, 200, 20)
+        link = cluster.world.network.uplinks["clients"].inward
+        await kind.read(client, "shop")  # some kinds keep the value several times
+        reads = (kind.read(client, "shop") for _ in range(80 * len(MEGABYTE) // link.carried_bytes))
+        assert set(await asyncio.gather(*reads)) == {MEGABYTE}
+        assert link.carried_bytes < 95 * len(MEGABYTE)
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+@every_kind
+def test_writes_that_wait_for_the_links_between_nodes_outlast_the_timeout(kind: Kind) -> None:
+    async def test(cluster: Cluster) -> None:
+        client = cluster.client()
+        await kind.write(client, "shop", b"old")
+        network = cluster.world.network
+        thin = {each.name: Uplink(network.scheduler, 2, 0, 0) for each in cluster.nodes}
+        network.wire = lambda source, target: (
+            thin[target].inward if {source, target} <= thin.keys() else None
+        )
+        shape(cluster, 1_000, 0)
+        await asyncio.gather(*(kind.write(client, "shop", b"%d" % n + MEGABYTE) for n in range(6)))
 
     Cluster().run(test)

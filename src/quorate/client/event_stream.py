@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from types import TracebackType
 from typing import Final, Self
 
 from quorate.errors import Unavailable
+from quorate.runtime.concurrency.stopping import stopping_after
 from quorate.runtime.concurrency.tasks import ended
 from quorate.runtime.interpreter.process_bound import OwningProcess, not_picklable
 from quorate.store.port import Watch
@@ -30,8 +31,13 @@ class EventStream:
     """
 
     def __init__(
-        self, watch: Watch, timeout: float | None = None, patience: float = TIMEOUT_SECONDS
+        self,
+        watch: Watch,
+        timeout: float | None = None,
+        patience: float = TIMEOUT_SECONDS,
+        is_moving: Callable[[], bool] | None = None,
     ) -> None:
+        self._is_moving = is_moving
         self._watch = watch
         self._timeout = timeout
         self._patience = patience
@@ -87,10 +93,9 @@ class EventStream:
         if self._next is None:
             # A task of its own, since a cancelled call must not end the watch.
             self._next = asyncio.create_task(_next_of(self._batches))
-        try:
-            async with asyncio.timeout(self._timeout):
-                await ended(self._next)
-        except TimeoutError:
+        async with stopping_after(self._timeout, self._is_moving):
+            await ended(waiting := self._next)
+        if not waiting.done():
             return False
         task, self._next = self._next, None
         batch = task.result()

@@ -210,7 +210,9 @@ class AsyncKV:
         if prefix is not None:
             last = prefix_end(first)
         watch = self._store.watch(WatchRequest(first, last, from_revision, detail))
-        return EventStream(watch, timeout, self._timeout)
+        return EventStream(
+            watch, timeout, self._timeout, getattr(self._store, "is_receiving", None)
+        )
 
     async def grant(self, ttl: float) -> Grant:
         """Grant a lease of `ttl` seconds."""

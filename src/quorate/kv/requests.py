@@ -340,6 +340,8 @@ class Status(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=9):
     agreed_ms: tuple[int, int] | None = None
     """The earliest and the latest that the time may be, by the clocks of most nodes. None until the
     node has heard a majority, and from older releases."""
+    is_replicating: bool = False
+    """Whether writes are waiting for a link to another node, and advancing."""
 
 
 class Metrics(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=19):

@@ -2,11 +2,13 @@
 
 A node answers a ping from its event loop, however long its statements and disks take. So slow nodes
 are waited for, and frozen ones are left after two seconds and two round trips. Pings also show
-whether the connection has a backlog (`progress.py`).
+whether the connection has a backlog (`progress.py`), and whether a large write is still on its way
+to the other nodes.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Container
 from contextlib import suppress
 from typing import Final
@@ -65,7 +67,7 @@ class SilenceDetector:
         self.on_doubt: Callable[[], None] = lambda: None
         """Called when a ping is overdue."""
         self._received = 0
-        self._large_request = 0
+        self._large_requests: deque[int] = deque()
         self._last_request = self._watched = 0
         """The last request, now and at the last tick."""
         self._ping_ticks: int | None = None
@@ -80,8 +82,9 @@ class SilenceDetector:
     def sent(self, request: int, size: int) -> None:
         """Note a request of `size` bytes. The silence before it does not count."""
         self._last_request = request or self._last_request
-        if size >= LARGE_REQUEST_BYTES and not self._connection.path.has_receipts:
-            self._large_request = request
+        if size >= LARGE_REQUEST_BYTES:
+            self._has_large_request()  # so that answered ones don't pile up
+            self._large_requests.append(request)
         if not self._timer.is_running:
             self._received = self._connection.received_bytes
             self._timer.start()
@@ -93,11 +96,18 @@ class SilenceDetector:
         if self._has_backlog:
             self._progress.backlogs += 1
             self._progress.note()
+        elif answer.is_replicating and self._has_large_request():
+            self._progress.note()
         self._ping_ticks, self._has_backlog, self._was_answered = None, False, True
 
     def stop(self) -> None:
         """Stop the timer."""
         self._timer.stop()
+
+    def _has_large_request(self) -> bool:
+        while self._large_requests and self._large_requests[0] not in self._waiting:
+            self._large_requests.popleft()
+        return bool(self._large_requests)
 
     def _has_heard(self) -> bool:
         connection = self._connection
@@ -129,7 +139,11 @@ class SilenceDetector:
     def _probe(self, ticks: int) -> None:
         if ticks == PING_TICK:
             self._ping()
-        elif ticks == DIAL_TICK and self._large_request in self._waiting:
+        elif (
+            ticks == DIAL_TICK
+            and not self._connection.path.has_receipts
+            and self._has_large_request()
+        ):
             self._scope.clean_up(self._ping_by_handshake(), "ping")
         if ticks == DIAL_TICK + self._trip_ticks // 2:
             self.on_doubt()

@@ -175,6 +175,10 @@ class LeaderLink:
         """How long the node took to answer the hello, in seconds; 0 without a connection."""
         return 0.0 if self._connection is None else self._connection.path.round_trip
 
+    def is_receiving(self) -> bool:
+        """Return whether a message of the node has arrived in part."""
+        return self._connection is not None and self._connection.is_within_frame
+
     def twin(self) -> LeaderLink:
         """Return another link to the same leader, with the same login. The caller closes it."""
         twin = LeaderLink(

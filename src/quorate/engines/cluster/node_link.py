@@ -107,6 +107,11 @@ class NodeLink:
         return self._connection is not None and self._connection.is_open
 
     @property
+    def is_receiving(self) -> bool:
+        """Whether a large answer is arriving slowly."""
+        return self._connection is not None and self._connection.is_moving
+
+    @property
     def is_near(self) -> bool:
         """Whether the node is on this machine, as far as there was a connection."""
         return self._connection is not None and self._connection.within_machine

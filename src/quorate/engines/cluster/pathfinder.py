@@ -86,7 +86,7 @@ class Pathfinder(Dialer):
         if not race.done():
             race.add_done_callback(_discard)
             self._scope.clean_up(self._measure_again(race, address, hello), "dial")
-            raise no_answer(address, round(now() - began, 1)) from TimeoutError()
+            raise no_answer(self._named(address), round(now() - began, 1)) from TimeoutError()
         outcome = Unavailable(CLIENT_CLOSED) if race.cancelled() else race.result()
         if isinstance(outcome, QuorateError):
             raise outcome
@@ -110,6 +110,11 @@ class Pathfinder(Dialer):
         """Repeat a late handshake: its node may not be far, but have been frozen or restarting."""
         if isinstance(await late, tuple):
             self._scope.spawn(self._race(address, hello), "dial").add_done_callback(_discard)
+
+    def _named(self, address: str) -> str:
+        """Name the address that has worked before: the node's own may never have."""
+        is_detoured = address in self._detour_until and self._entries
+        return f"{address} (through {self._entries[0]})" if is_detoured else address
 
     def _patience(self, address: str) -> float:
         if not self._took and len(self._seeds) == 1:

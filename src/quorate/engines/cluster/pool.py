@@ -220,6 +220,10 @@ class NodePool:
         """Return the link to a node, if one was ever needed."""
         return self._links.get(address)
 
+    def is_moving(self) -> bool:
+        """Return whether a request or an answer is on a slow way, and has advanced a moment ago."""
+        return self.progress.is_moving or any(link.is_receiving for link in self._links.values())
+
     def is_silent(self, address: str) -> bool:
         """Return True if the node has fallen silent, and try a new connection in the background."""
         link = self._links.get(address)

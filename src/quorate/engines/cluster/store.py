@@ -178,6 +178,7 @@ class ClusterStore:
             timeout=timeout,
         )
         self._renewals = Renewals(self._link)
+        self.is_receiving = self._link.is_receiving
         if self.login is not None and isinstance(who, Credentials) and who.token:
             self._scope.spawn(self.login.keep_fresh(self._show_token), "token")
         self._writer = Writer(

@@ -69,6 +69,7 @@ from quorate.node.clients.auth import AccountRequests
 from quorate.node.clients.auth import Answer as AccountAnswer
 from quorate.node.clients.changes import Change, change_of_cluster
 from quorate.node.clients.client_streams import BackupStreams, WatchStreams
+from quorate.node.clients.held_reads import QUEUED_BYTES, HeldReads
 from quorate.node.clients.request_metrics import RequestMetrics
 from quorate.node.clients.scan_queue import FREE_VISITS, JOBS_MAX, Job, ScanQueue
 from quorate.node.clients.seal import Seal
@@ -98,6 +99,12 @@ FULL: Final = Refusal(
     "too many nodes have full disks, so no data can be added: delete data, or free some space on "
     "them",
 )
+SMALL_BYTES: Final = 16 * 1024
+BACKED_UP: Final = Refusal(
+    RefusalCode.OUTCOME_UNKNOWN,
+    "the answer was dropped: too many others are queued for this client",
+)
+"""It arrives behind those, so the client asks again when there is room."""
 REPLAYING: Final = Refusal(RefusalCode.UNAVAILABLE, "the node is still starting: try again")
 
 Answer: TypeAlias = (
@@ -155,6 +162,7 @@ class ClientRequests:
         self._watch_streams = WatchStreams(hub, self._fail)
         self._backups = BackupStreams()
         self._scans = ScanQueue()
+        self._held = HeldReads()
         self._seal = Seal(hub.machine)
         self.knows_seal: Callable[[], bool] = lambda: True
         """Whether a node that starts has replayed the last change of the store's ownership."""
@@ -356,7 +364,9 @@ class ClientRequests:
     ) -> None:
         answered()
         parts = service.encode(response)
-        if parts is None:
+        if connection.queued > 2 * QUEUED_BYTES and (parts or len(encode(response)) > SMALL_BYTES):
+            self._refuse(connection, response.id, BACKED_UP)
+        elif parts is None:
             self.send(connection, response)
         else:
             connection.send(*parts)
@@ -591,6 +601,10 @@ class ClientRequests:
     def _answer_read(
         self, connection: Connection, request: ReadAll, answered: Callable[[], None]
     ) -> None:
+        if connection.queued > QUEUED_BYTES:
+            later = partial(self._answer_read, connection, request, answered)
+            if self._held.hold(connection, later):
+                return
         operations = request.operations
         visits = self._visits(connection, operations) if Range in map(type, operations) else 0
         if visits > FREE_VISITS:

@@ -45,6 +45,7 @@ def status_of(parts: Assembly, request: int) -> Status:
         gateways=config.advertised_gateways,
         relied_on=parts.peers.participation.relied_on.members,
         agreed_ms=(passed_ms, time.stamp_ms) if passed_ms else None,
+        is_replicating=any(map(parts.peers.view.is_moving, raft.configuration.identifiers)),
     )
 
 

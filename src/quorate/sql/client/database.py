@@ -405,7 +405,7 @@ class Database:
         without a change, and the next loop resumes where it stopped. Changes that are committed
         together are reported as their net effect.
         """
-        return Changes(self.change_pages(table, since=since), timeout)
+        return Changes(self.change_pages(table, since=since), timeout, self._router.is_moving)
 
     @deprecated("use watch", category=None)
     def changes(

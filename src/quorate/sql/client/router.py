@@ -111,6 +111,10 @@ class SqlRouter(Protocol):
     async def find_node(self, database: str, make: Make) -> str:
         """Send a request that may be repeated like `ask`, and return the node that served it."""
 
+    def is_moving(self) -> bool:
+        """Return whether a request or its answer is on a slow way, and advances."""
+        return False
+
     def show_life(self, address: str, make: Make) -> Callable[[], object]:  # noqa: ARG002  a default
         """Send one node a request again and again, until the result is called."""
         return lambda: None
@@ -230,6 +234,10 @@ class ClusterRouter(SqlRouter):
         route = LeaderOf(self._routes[database].leader)
         await self._pool.call(route, make)
         return route.leader
+
+    def is_moving(self) -> bool:
+        """Return whether that is so on any connection."""
+        return self._pool.is_moving()
 
     def show_life(self, address: str, make: Make) -> Callable[[], object]:
         """Send one node a request again and again, until the result is called."""

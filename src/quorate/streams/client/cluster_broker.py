@@ -186,7 +186,7 @@ class ClusterBroker(Broker):
 
     def is_moving(self) -> bool:
         """Return whether a connection has had a backlog that advanced a moment ago."""
-        return self._pool.progress.is_moving
+        return self._pool.is_moving()
 
     async def producers(
         self, shard: int, partitions: Sequence[tuple[Partition, int]]
