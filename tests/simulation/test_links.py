@@ -150,6 +150,47 @@ def test_a_small_write_overtakes_a_large_one_to_another_database() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_interactive", [False, True])
+def test_a_short_statement_with_a_large_effect_outlasts_its_timeout(
+    *, is_interactive: bool
+) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=3) as client:
+            database = client.database("d")
+            await database.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, b)")
+            shape_all(cluster, 5, round_trip_ms=30)
+            if is_interactive:
+                async with database.transaction() as transaction:
+                    await transaction.execute(FILL, (1_500, b""))
+            else:
+                await database.execute(FILL, (1_500, b""))
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("write", [write_rows, write_messages])
+@pytest.mark.parametrize("snapshot_entries", [10, 100_000], ids=["snapshot", "log"])
+def test_no_node_may_fail_while_another_catches_up(write: Write, snapshot_entries: int) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await write(client, 1)
+            await cluster.replicated(client)
+            away = cluster.nodes[-1]
+            away.kill()
+            await write(client, 8)
+            wire = cluster.world.network.shape(away.name, 5).inward
+            away.start()
+            while wire.carried_bytes < 3 * MIB:  # noqa: ASYNC110  a wire has no events
+                await asyncio.sleep(0.1)
+            assert (await cluster.store(client).health()).failures_tolerated == 0
+            assert (await cluster.replicated(client)).failures_tolerated == 1
+            assert wire.carried_bytes > 7 * MIB
+
+    Cluster(snapshot_entries=snapshot_entries).run(test)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("writes", list(MapWrites))
 def test_the_owners_of_a_map_send_a_slow_value_once(writes: MapWrites) -> None:
     async def test(cluster: Cluster) -> None:

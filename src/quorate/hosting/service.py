@@ -161,6 +161,10 @@ class Service(ABC):
     def on_peer(self, node: int, *, up: bool) -> None:  # noqa: B027  optional
         """Handle a link to another node that opened or ended."""
 
+    def commits_for(self, client: object) -> bool:  # noqa: ARG002  a hook
+        """Return whether a client's write waits for other nodes, and may exceed its request."""
+        return False
+
     def on_client_lost(self, client: object) -> None:  # noqa: B027  optional
         """Release what a client's connection held."""
 

@@ -342,6 +342,8 @@ class Status(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=9):
     node has heard a majority, and from older releases."""
     is_replicating: bool = False
     """Whether writes are waiting for a link to another node, and advancing."""
+    is_committing: bool = False
+    """Whether one of them is known to be of the client that asks."""
 
 
 class Metrics(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=19):

@@ -180,7 +180,8 @@ class Queue:
         """How many elements the last scan has found that were not free."""
         self._waiting = WaitingSpans()
         self._scanning = 0
-        self._has_large = False
+        self._has_large: bool | None = None
+        """Whether the last values were large. Until one was read, only one task scans values."""
         """How many tasks look for an element through this object now."""
         self._tried: dict[bytes, float] = {}
         """The last elements that these tasks have tried, and the revision at which each was taken:
@@ -300,13 +301,17 @@ class Queue:
         taken, began, pause = None, 0, math.inf
         # A power of two, so that tasks which scan together ask the same.
         limit = min(1 << (self._busy + self._scanning + AT_ONCE).bit_length(), SCAN_ELEMENTS)
-        content = Content.KEYS if self._has_large else Content.FULL
+        is_first = self._has_large is None
+        content = (
+            Content.KEYS if self._has_large or (is_first and self._scanning > 1) else Content.FULL
+        )
         while start is not None and taken is None:
             now = self._clock.monotonic() / SECOND
             start, skipped_for = self._waiting.skip(start, now)
             everything = Range(start, prefix_end(self._elements), limit=limit, content=content)
             page = await read_page(self._store, everything)
-            self._has_large |= sum(len(each.value) for each in page.items) > PAGE_BYTES
+            if content is Content.FULL and page.items:
+                self._has_large = sum(len(each.value) for each in page.items) > PAGE_BYTES
             began = began or page.revision
             end = page.items[-1].key + b"\x00" if page.more else None
             items = list(filter(self._is_element, page.items))

@@ -96,7 +96,7 @@ class SilenceDetector:
         if self._has_backlog:
             self._progress.backlogs += 1
             self._progress.note()
-        elif answer.is_replicating and self._has_large_request():
+        elif answer.is_committing or (answer.is_replicating and self._has_large_request()):
             self._progress.note()
         self._ping_ticks, self._has_backlog, self._was_answered = None, False, True
 

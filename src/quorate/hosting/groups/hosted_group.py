@@ -27,7 +27,7 @@ from quorate.protocol.raft.membership import (
     decode_configuration,
     encode_configuration,
 )
-from quorate.protocol.raft.messages import AppendRequest
+from quorate.protocol.raft.messages import AppendRequest, SnapshotChunk
 from quorate.protocol.raft.step import Campaign, TimerFired
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.disk.snapshots import SnapshotStore
@@ -135,6 +135,8 @@ class HostedGroup(Generic[ReplicaT]):
             commit_delay_ns=0 if events.kind.is_everywhere else raft.commit_delay_ns,
         )
         self._leaderless_since = host.ports.clock.monotonic()
+        self._catches_up_to: int | None = 0
+        """The leader's commit index, while this copy catches up after its start or a snapshot."""
         self._had_leader = self._lacked_space = False
         self._joining: set[int] = set()
         """Nodes that wait to become members."""
@@ -214,6 +216,8 @@ class HostedGroup(Generic[ReplicaT]):
             return "its copy is being made"
         if self.group.raft.core.floor is not None:
             return LACKS_ENTRIES
+        if self.leader and self.group.raft.core.log.last_index < (self._catches_up_to or 0):
+            return "its copy is catching up"
         if self.is_long_leaderless:
             return "its copy finds no leader"
         return self.replica.fault
@@ -235,12 +239,23 @@ class HostedGroup(Generic[ReplicaT]):
 
     def received(self, sender: int, message: Message) -> None:
         """Process a message of the group."""
+        if not self.trouble and (self._catches_up_to is not None or type(message) is SnapshotChunk):
+            self._note_distance(message)
         # Entries for a full disk would pile up in memory: the leader sends them again.
         if not self.trouble and (
             type(message) is not AppendRequest
             or (not self._journal.disk_full and self.takes_entries(message))
         ):
             self.group.receive(sender, message)
+
+    def _note_distance(self, message: Message) -> None:
+        """Follow how far the leader is, until this copy has come as far once."""
+        if type(message) is SnapshotChunk:
+            self._catches_up_to = message.snapshot.index
+        elif type(message) is AppendRequest:
+            end = message.previous_index + len(message.entries)
+            is_joined = message.previous_index <= self.group.raft.core.log.last_index
+            self._catches_up_to = None if is_joined and message.commit <= end else message.commit
 
     def knows(self, node: int) -> bool:
         """Return False if it is certain that a node does not belong to the group."""

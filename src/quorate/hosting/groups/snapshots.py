@@ -48,16 +48,26 @@ class ReplicaSnapshots(GroupSnapshots):
         super().__init__(group, store, **options)
         self._replica = replica
         self._exports = False
-        self._evicts = False
 
     def evict(self) -> None:
         """Evict the entries that the files have, and begin a checkpoint for the others."""
-        core = self._group.raft.core
         self._evict_covered()
-        is_due = self._grown_bytes >= CHECKPOINT_BYTES_MIN and not sends_snapshot(core)
-        if is_due and not self._taking and not self._busy:
-            self._evicts = True
-            self._begin_snapshot()
+        log, applied = self._group.raft.core.log, self._group.applied_index
+        if self._taking or self._busy or not log.evicted_index < applied <= log.last_index:
+            return
+        if log.size_of(log.evicted_index + 1, applied, 0) >= CHECKPOINT_BYTES_MIN:
+            self._taking = True
+            self._scope.spawn(self._checkpoint_and_evict(), name="checkpoint")
+
+    async def _checkpoint_and_evict(self) -> None:
+        """Unlike a snapshot, this leaves the log as long as it is, for watches and followers."""
+        try:
+            await self._replica.checkpoint(_base_of(self._position()))
+            self._evict_covered()
+        except (DiskFull, SnapshotDamaged):
+            await asyncio.sleep(DISK_FULL_RETRY_SECONDS)
+        finally:
+            self._taking = False
 
     def _evict_covered(self) -> None:
         core = self._group.raft.core
@@ -95,9 +105,6 @@ class ReplicaSnapshots(GroupSnapshots):
         size = await self._replica.checkpoint(_base_of(meta))
         promise = msgspec.structs.replace(meta, size=size, checksum=NOT_MADE)
         await self._compact(promise)
-        if self._evicts:
-            self._evicts = False
-            self._evict_covered()
         core = self._group.raft.core
         # An export may have overtaken this one. Without its file, no member could ever join.
         is_promise = core.snapshot is None or core.snapshot.checksum == NOT_MADE

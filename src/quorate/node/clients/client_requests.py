@@ -163,6 +163,7 @@ class ClientRequests:
         self._backups = BackupStreams()
         self._scans = ScanQueue()
         self._held = HeldReads()
+        self._services: list[Service] = []
         self._seal = Seal(hub.machine)
         self.knows_seal: Callable[[], bool] = lambda: True
         """Whether a node that starts has replayed the last change of the store's ownership."""
@@ -198,6 +199,7 @@ class ClientRequests:
     def add_service(self, service: Service) -> None:
         """Send a service its requests, once it has authorized them."""
         service.record_change = self._record_change
+        self._services.append(service)
         for kind in service.requests:
             self._handlers[kind] = partial(self._ask_service, service)
 
@@ -779,7 +781,10 @@ class ClientRequests:
                 lambda found: self.send(connection, Metrics(request.id, samples_of(found))),
             )
         else:
-            self.send(connection, self._status(request.id))
+            status = self._status(request.id)
+            if status.is_replicating and any(e.commits_for(connection) for e in self._services):
+                status = msgspec.structs.replace(status, is_committing=True)
+            self.send(connection, status)
 
     def _members(self, connection: Connection, request: AskMembers) -> None:
         self.send(connection, self._member_list(request.id))

@@ -268,7 +268,8 @@ class GroupSnapshots:
     async def _compact(self, taken: SnapshotMeta) -> None:
         """Remove the log's entries that a snapshot replaces, but some for slow followers."""
         group, log = self._group, self._group.raft.core.log
-        tail = log.tail_of(taken.index, CATCH_UP_BYTES)
+        # The last entry stays however large it is, so that a watch can still report it.
+        tail = min(log.tail_of(taken.index, CATCH_UP_BYTES), taken.index)
         keep_from = max(taken.index + 1 - self._catch_up, tail, self._first_kept())
         if not self._keeps_start:
             keep_from = max(keep_from, 2)

@@ -267,6 +267,11 @@ class Databases(GroupService[DatabaseReplica]):
             return f"if its only copy is damaged or permanently lost, {restore}"
         return f"if its nodes are permanently lost, run quorate database recover {word}"
 
+    def commits_for(self, client: object) -> bool:
+        """Return whether any database does: a short statement may change very much."""
+        services = (replica.service for replica in self.open_replicas())
+        return any(each is not None and each.commits_for(client) for each in services)
+
     def on_client_lost(self, client: object) -> None:
         """Roll back the open transactions of a client, and end its stream."""
         self._missing.left(client)

@@ -257,6 +257,10 @@ class DatabaseService:
         """Whether a transaction, temporary tables or a comparison would end with the lead."""
         return self._writes.has_transactions or not self._privates.is_idle or self.is_checking
 
+    def commits_for(self, client: object) -> bool:
+        """Return whether a write of a client has run, and waits for the other copies."""
+        return self._writes.commits_for(client)
+
     @property
     def is_checking(self) -> bool:
         """Whether it is at work on a comparison of the copies."""

@@ -77,6 +77,7 @@ class Scheduler:
         """How many of the next writes run alone."""
         self._last_owner: object = None
         self._slice_began = 0.0
+        self._job: Job | None = None
 
     @property
     def is_locked(self) -> bool:
@@ -99,6 +100,7 @@ class Scheduler:
         assert not self.is_locked
         assert not (is_prepared and (self.speculated or self.current)), "it has had the lock"
         job = self._choose(now, is_prepared=is_prepared, wants_upgrade=wants_upgrade)
+        self._job = job
         if job is None:
             self._enter(State.PREPARED if is_prepared else State.IDLE)
         elif isinstance(job, InteractiveTransaction):
@@ -107,6 +109,12 @@ class Scheduler:
         else:
             self._enter(State.RUNNING)
         return job
+
+    def commits_for(self, owner: object) -> bool:
+        """Return whether the entry in flight has a write of this client."""
+        jobs = self._job if isinstance(self._job, list) else [self._job]
+        is_own = any(isinstance(each, Queued) and each.owner is owner for each in jobs)
+        return is_own and self.state is State.COMMITTING
 
     def begin_commit(self, open_entry: bytes) -> None:
         """Record that the holder's entry is in flight."""
@@ -123,6 +131,7 @@ class Scheduler:
         assert self.is_locked
         assert self.state is not State.IN_TRANSACTION or self.current is None, "finish it first"
         self.batch, self.open_entry, self.busy_since = (), b"", None
+        self._job = None
         self._enter(State.IDLE)
 
     def head(self, now: float) -> Queued:

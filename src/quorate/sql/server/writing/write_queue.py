@@ -41,6 +41,7 @@ class WriteQueue:
         self._lock = WriteLock(executor, log, self.dispatch)
         self._scheduler = self._lock.scheduler
         self.rejections = self._lock.rejections
+        self.commits_for = self._scheduler.commits_for
         self._group_commit = GroupCommit(self._lock)
         self._interactive = InteractiveTransactions(self._lock, self._group_commit)
         self._was_leader = False
