@@ -112,6 +112,10 @@ class EncodedKeyClient(Protocol):
     ) -> AsyncGenerator[list[Item[KeyT, Value]], None]:
         """Iterate over the changes of a map as they come, many at once."""
 
+    def is_moving(self) -> bool:
+        """Return whether a request or its answer is on a slow way, and advances."""
+        return False
+
 
 class NodeKeyClient(EncodedKeyClient):
     """What all kinds of maps on our nodes do alike."""
@@ -181,6 +185,10 @@ class NodeKeyClient(EncodedKeyClient):
     ) -> AsyncGenerator[list[Item[KeyT, Value]], None]:
         """Iterate over the changes of a map as they come, many at once."""
         return changes(self.router, prefix, change_of)
+
+    def is_moving(self) -> bool:
+        """Return whether a request or its answer is on a slow way, and advances."""
+        return self.router.is_moving()
 
 
 class PlainKeyClient(NodeKeyClient):

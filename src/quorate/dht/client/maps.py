@@ -344,7 +344,7 @@ class Map(Generic[KeyT, Value]):
         the entries that you need. Expired entries are not reported. A loop ends after `timeout`
         seconds without a change, and the next loop resumes where it stopped.
         """
-        return Changes(self.change_pages(), timeout)
+        return Changes(self.change_pages(), timeout, self._encoded_keys.is_moving)
 
     @deprecated("use watch", category=None)
     def changes(

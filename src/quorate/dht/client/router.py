@@ -62,6 +62,10 @@ class Router(Protocol):
     async def partitions(self) -> int:
         """Return the number of partitions."""
 
+    def is_moving(self) -> bool:
+        """Return whether a request or its answer is on a slow way, and advances."""
+        return False
+
     def nodes(self) -> Sequence[str]:
         """Return the known addresses of the nodes."""
 
@@ -120,6 +124,10 @@ class NodeRouter(Router):
             assert isinstance(answer, MapsStatus)
             self._partitions = answer.partitions
         return self._partitions
+
+    def is_moving(self) -> bool:
+        """Return whether a request or its answer is on a slow way, and advances."""
+        return self._pool.is_moving()
 
     def nodes(self) -> Sequence[str]:
         """Return the known addresses of the nodes."""
