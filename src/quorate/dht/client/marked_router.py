@@ -40,6 +40,10 @@ class MarkedRouter(Router):
         """Return the number of partitions."""
         return await self._router.partitions()
 
+    def is_moving(self) -> bool:
+        """Return whether a request or its answer is on a slow way, and advances."""
+        return self._router.is_moving()
+
     def nodes(self) -> Sequence[str]:
         """Return the known addresses of the nodes."""
         return self._router.nodes()

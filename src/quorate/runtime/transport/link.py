@@ -34,7 +34,6 @@ SILENT_TICKS = 2
 """After so many ticks without a receipt, and a round trip, the link tries a second connection."""
 IDLE_TICKS = 10
 """An idle link sends a mark after so many ticks, so that firewalls remember it."""
-SLACK_SECONDS = 0.05
 MARK_BYTES = 32 * 1024
 
 
@@ -128,10 +127,8 @@ class Link:
         is_active = window.sent != window.confirmed or self.has_more
         if (is_active or self._idle_ticks >= IDLE_TICKS) and self._is_writable():
             self.mark()
-        is_due = (
-            self.silent_ticks - SILENT_TICKS
-        ) * TICK_SECONDS >= window.round_trip - SLACK_SECONDS
-        is_due = is_due and not self._is_testing
+        patience = SILENT_TICKS + round(window.round_trip / TICK_SECONDS)
+        is_due = self.silent_ticks >= patience and not self._is_testing
         self._is_testing |= is_due
         return is_due
 
