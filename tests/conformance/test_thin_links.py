@@ -10,6 +10,8 @@ from random import Random
 import pytest
 
 from quorate import AsyncClient, OutcomeUnknown, Unavailable
+from quorate.dht.client.encoded_keys import PARTITIONS_AT_ONCE
+from quorate.dht.server.hosted import Maps
 from quorate.kv.requests import AskLeases
 from quorate.simulation.scheduler import MILLISECOND
 from quorate.simulation.wire import Uplink
@@ -353,5 +355,21 @@ def test_writes_that_wait_for_the_links_between_nodes_outlast_the_timeout(kind: 
         )
         shape(cluster, 1_000, 0)
         await asyncio.gather(*(kind.write(client, "shop", b"%d" % n + MEGABYTE) for n in range(6)))
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+def test_a_node_lists_only_a_part_of_a_small_map_at_a_time() -> None:
+    async def test(cluster: Cluster) -> None:
+        entries = cluster.client().map("m")
+        await entries.put("k", b"v")
+        counting, most = asyncio.ensure_future(entries.count()), 0
+        while not counting.done():
+            services = [each.node.service(Maps).lifecycle.maps for each in cluster.nodes]
+            most = max(most, *(len(each._operations._running) for each in services))
+            await asyncio.sleep(0.0002)
+        assert counting.result() == 1
+        assert 0 < most <= PARTITIONS_AT_ONCE + 10
 
     Cluster().run(test)

@@ -6,6 +6,8 @@ Otherwise the client would give up waiting, and ask for the same again.
 
 from __future__ import annotations
 
+import asyncio
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, TypeAlias
@@ -18,7 +20,10 @@ from quorate.protocol.leaderless import Ending
 
 KEYS_MAX: Final = 8_000
 """About how many encoded keys one response has at most."""
+TURN_SECONDS: Final = 0.15
+"""After so long the next request begins anyway, since this one may be waiting for other nodes."""
 
+Tell: TypeAlias = Callable[[MapResponse], None]
 Listed: TypeAlias = Callable[[Ending | Refusal], None]
 Read: TypeAlias = Callable[[Sequence[Found | None] | Refusal], None]
 
@@ -26,6 +31,42 @@ Read: TypeAlias = Callable[[Sequence[Found | None] | Refusal], None]
 def size_of(found: Found | None) -> int:
     """Return the size of a value."""
     return len(found.value or b"") if found else 0
+
+
+class ScanTurns:
+    """Begins one request after the other: a client sends many at once, to save round trips.
+
+    Together they would hold the event loop for seconds.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: deque[tuple[Callable[[Tell], None], Tell]] = deque()
+        self._turn: asyncio.Handle | None = None
+
+    def add(self, begin: Callable[[Tell], None], tell: Tell) -> None:
+        """Call `begin` in its turn, with a function that passes its response on to `tell`."""
+        self._waiting.append((begin, tell))
+        if self._turn is None:
+            self._next()
+
+    def close(self) -> None:
+        """Begin no more."""
+        self._waiting.clear()
+
+    def _next(self) -> None:
+        if not self._waiting:
+            self._turn = None
+            return
+        loop, (begin, tell) = asyncio.get_running_loop(), self._waiting.popleft()
+        turn = self._turn = loop.call_later(TURN_SECONDS, self._next)
+
+        def end(response: MapResponse) -> None:
+            if self._turn is turn:
+                turn.cancel()
+                self._turn = loop.call_soon(self._next)
+            tell(response)
+
+        begin(end)
 
 
 class PartitionScan:
@@ -40,7 +81,7 @@ class PartitionScan:
         request: ScanKeys,
         find: Callable[[int, bytes, int, Listed], None],
         read: Callable[[Sequence[bytes], Read], None],
-        tell: Callable[[MapResponse], None],
+        tell: Tell,
     ) -> None:
         self._request = request
         self._find = find

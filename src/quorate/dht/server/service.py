@@ -72,7 +72,7 @@ from quorate.dht.server.partition_transfer import PartitionTransfer
 from quorate.dht.server.peer_requests import PeerRequests, ask
 from quorate.dht.server.pieces import FIRST_COUNT, RESPONSE_BYTES, PiecewiseRead
 from quorate.dht.server.replica import Replica
-from quorate.dht.server.scans import Listed, PartitionScan, size_of
+from quorate.dht.server.scans import Listed, PartitionScan, ScanTurns, size_of
 from quorate.dht.server.secondary_index import IndexQueries
 from quorate.dht.server.serial_coordinator import (
     Decide,
@@ -181,6 +181,7 @@ class MapService:
         self._clock = HybridClock(node, storage, ports, time)
         self._replica = Replica(storage, self._clock, self._epoch)
         self._votes = PacedVotes(self._answer)
+        self._scans = ScanTurns()
         self._operations = PeerRequests(node, self._replica, ports.clock, post, peers)
         self._hints = HintedHandoff(storage, self._operations)
         self._operations.on_recovered = self.met
@@ -358,6 +359,7 @@ class MapService:
         await self._scope.close()
         self._functions.close()
         self._votes.close()
+        self._scans.close()
         self._operations.close()
         self._clock.close()
         self._replica.close()
@@ -499,7 +501,7 @@ class MapService:
         def read(keys: Sequence[bytes], done: Values) -> None:
             self._read_any(prefix, keys, done, request.level)
 
-        PartitionScan(request, find, read, tell).begin()
+        self._scans.add(lambda answer: PartitionScan(request, find, read, answer).begin(), tell)
 
     def _read_any(
         self,

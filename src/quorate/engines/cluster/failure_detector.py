@@ -29,6 +29,7 @@ DIAL_TICK: Final = 4
 LAST_TICK: Final = round(SILENCE_TIMEOUT_SECONDS / TICK_SECONDS)
 LARGE_REQUEST_BYTES: Final = 64 * 1024
 """On a slow network, a request of this size may hold up the ping behind it."""
+HANDSHAKES_MAX: Final = 3
 PING: Final = encode(AskStatus(0))
 """Nodes of all releases answer it at once, without a login. No request has the id 0."""
 
@@ -66,7 +67,7 @@ class SilenceDetector:
         )
         self.on_doubt: Callable[[], None] = lambda: None
         """Called when a ping is overdue."""
-        self._received = 0
+        self._received = self._handshakes = 0
         self._large_requests: deque[int] = deque()
         self._last_request = self._watched = 0
         """The last request, now and at the last tick."""
@@ -113,6 +114,8 @@ class SilenceDetector:
         connection = self._connection
         received, self._received = self._received, connection.received_bytes
         has_heard = received != self._received
+        if has_heard:
+            self._handshakes = 0
         if not connection.is_open or (has_heard and not self._owes()):
             self._timer.stop()
         else:
@@ -139,17 +142,17 @@ class SilenceDetector:
     def _probe(self, ticks: int) -> None:
         if ticks == PING_TICK:
             self._ping()
-        elif (
-            ticks == DIAL_TICK
-            and not self._connection.path.has_receipts
-            and self._has_large_request()
-        ):
-            self._scope.clean_up(self._ping_by_handshake(), "ping")
+        elif ticks == DIAL_TICK and self._has_large_request():
+            # A node that sends receipts has got nothing yet. A proxy may be holding the request,
+            # but not for long: then the connection is dead, although its node is alive.
+            self._handshakes += 1
+            if not self._connection.path.has_receipts or self._handshakes <= HANDSHAKES_MAX:
+                self._scope.clean_up(self._ping_by_handshake(), "ping")
         if ticks == DIAL_TICK + self._trip_ticks // 2:
             self.on_doubt()
 
     async def _ping_by_handshake(self) -> None:
-        """Ping over a new connection, since a node of an earlier release sends no receipts."""
+        """Ping over a new connection, since this one may still be busy with a large request."""
         with suppress(QuorateError):
             other, _ = await self._dialer.dial(
                 self._address, Hello(PROTOCOL_VERSION), on_frames=ignore_frames, on_lost=ignore_loss
