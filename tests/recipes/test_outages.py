@@ -53,6 +53,18 @@ def test_a_read_lock_whose_release_has_failed_is_not_held_any_more() -> None:
     run(body)
 
 
+def test_a_lock_is_released_once_the_store_is_back() -> None:
+    async def body(clock: VirtualClock) -> None:
+        context = context_on(clock)
+        with suppress(Unavailable):
+            async with WriteLock(context, "a", ttl=30) as held:
+                refuse_writes(context, 5)
+        await asyncio.sleep(6)
+        assert await context.store.get(held.key) is None
+
+    run(body)
+
+
 def test_a_client_that_loses_every_race_gives_up() -> None:
     async def body(clock: VirtualClock) -> None:
         store, near = context_on(clock).store, Counter(context_on(clock).store, "visits")

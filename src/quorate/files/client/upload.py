@@ -20,6 +20,7 @@ from quorate.files.client.relay import Relay
 from quorate.files.client.replay_buffer import LocalCopy, ReplayBuffer
 from quorate.files.entries import CHUNK_BYTES, Extent, extent_of, permit_key
 from quorate.files.requests import PIECE_BYTES, DropChunks, WriteChunk
+from quorate.runtime.concurrency.stopping import stopping_after
 from quorate.runtime.concurrency.tasks import TaskScope, shielded
 
 WINDOW: Final = 4
@@ -256,7 +257,8 @@ class Upload:
             has_time = 2 * now() - tried + RETRY_SECONDS < begun + self._router.timeout
             # A connection that a NAT has forgotten says nothing about how long a new one takes.
             is_lost = self._trouble is not None and type(self._trouble.__cause__) is ConnectionLost
-            has_time |= is_first and is_lost and now() < begun + self._router.timeout
+            left = None if has_time else begun + self._router.timeout - now()
+            has_time |= is_first and is_lost and left is not None and left > 0
             # A refusal may be old, but it does not pass within seconds.
             may_pass = is_first or isinstance(self._trouble, Unavailable)
             if not (has_time and may_pass and chunk.pieces.is_whole):
@@ -264,7 +266,11 @@ class Upload:
             await asyncio.sleep(0 if is_first else RETRY_SECONDS)
             tried, is_first = now(), False
             chunk.sending.append(self._scope.spawn(self._replay(chunk), "file-replay"))
-            await chunk.wait()
+            async with stopping_after(left, self._has_moved):
+                await chunk.wait()
+
+    def _has_moved(self) -> bool:
+        return asyncio.get_running_loop().time() < self._router.moved_at + self._router.timeout
 
     async def _replay(self, chunk: _Chunk) -> None:
         # Until it is through, the chunk counts as lost.

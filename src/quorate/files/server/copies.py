@@ -84,9 +84,9 @@ class Copies:
             ):
                 self._post(source, AskShared(number, request.file, request.chunk, request.offset))
                 seconds = 2 * ARRIVAL_SECONDS + peers.round_trip(source)
-                await asyncio.wait((answer,), timeout=seconds)
+                await wait_for_one(seconds, answer)
                 while not answer.done() and peers.is_moving(source):
-                    await asyncio.wait((answer,), timeout=seconds)
+                    await wait_for_one(seconds, answer)
         if answer.done() and isinstance(found := answer.result(), Shared) and found.is_here:
             self._service.serve(replace(request, data=memoryview(found.data)), tell)
         else:
