@@ -254,8 +254,8 @@ class HostedGroup(Generic[ReplicaT]):
             self._catches_up_to = message.snapshot.index
         elif type(message) is AppendRequest:
             end = message.previous_index + len(message.entries)
-            is_joined = message.previous_index <= self.group.raft.core.log.last_index
-            self._catches_up_to = None if is_joined and message.commit <= end else message.commit
+            if message.previous_index <= self.group.raft.core.log.last_index:  # not just a probe
+                self._catches_up_to = message.commit if message.commit > end else None
 
     def knows(self, node: int) -> bool:
         """Return False if it is certain that a node does not belong to the group."""
