@@ -135,7 +135,7 @@ class Batcher(abc.ABC):
                 if isinstance(error, ScriptFailedError) and not error.code.startswith(PASSING):
                     self._refuse(error)
                 # Not all clients of a server that comes back should come at once.
-                pause = PAUSES[min(failures, len(PAUSES) - 1)] * random.uniform(0.5, 1)  # noqa: S311
+                pause = PAUSES[min(failures, len(PAUSES) - 1)] * random.uniform(0.5, 1)  # noqa: S311  no secret
                 failures += 1
                 await asyncio.sleep(pause)
             except QuorateError as error:
