@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import selectors
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -33,6 +34,22 @@ def logged_in(node: Secured, message: str) -> Iterator[Wire]:
     with Wire(node.address, node.context()) as wire:
         assert wire.log_in("PLAIN", message) == 0
         yield wire
+
+
+def run_and_disconnect(work):
+    """Run the loop until its sockets are closed: aiokafka does not wait for the shutdown of TLS."""
+    selector = selectors.DefaultSelector()
+
+    async def disconnected() -> None:
+        async with asyncio.timeout(60):
+            while len(selector.get_map()) > 1:  # noqa: ASYNC110  one is the loop's own
+                await asyncio.sleep(0.01)
+
+    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as runner:
+        try:
+            return runner.run(work)
+        finally:
+            runner.run(disconnected())
 
 
 def test_tokens_and_access_keys_log_in(node: Secured) -> None:
@@ -110,11 +127,11 @@ def test_scram_logs_in_with_the_password_of_the_account(node: Secured, mechanism
 
     with logged_in(node, ROOT) as root:
         root.create("of-root")
-    assert "of-root" in asyncio.run(topics_of("root", "root's password"))
-    assert "of-root" not in asyncio.run(topics_of("ann", "ann's password"))
+    assert "of-root" in run_and_disconnect(topics_of("root", "root's password"))
+    assert "of-root" not in run_and_disconnect(topics_of("ann", "ann's password"))
     for user in ("ann", "nobody"):
         with pytest.raises(KafkaError):
-            asyncio.run(topics_of(user, "root's password"))
+            run_and_disconnect(topics_of(user, "root's password"))
 
 
 def test_no_request_is_served_in_the_middle_of_a_login_by_scram(node: Secured) -> None:
