@@ -101,6 +101,13 @@ class EphemeralKey:
         await delete_if_created_at(self._store, self.key, 0)
         return await self._write(value)
 
+    async def reattach(self, value: bytes) -> int:
+        """Like `restore`, but a key that still exists is not deleted in between."""
+        if not self._store.capabilities.lease_changes:
+            return await self.restore(value)
+        self.release()
+        return await self._write(value)
+
     async def wait_lost(self) -> None:
         """Wait until the key may be gone."""
         if self._hold is not None:

@@ -1,0 +1,92 @@
+"""Chooses one of many processes to watch for work, so that an event does not wake them all.
+
+The processes stand in line. The first one watches. The second one checks every second, in case the
+first is frozen. The others sleep until a process just ahead of them leaves.
+
+The line only saves requests. Two processes may both think that they are first, so the work itself
+must be claimed by a conditional write.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from quorate.errors import QuorateError
+from quorate.recipes.changes import wait_for_change
+from quorate.recipes.context import ClaimContext
+from quorate.recipes.ephemeral_key import EphemeralKey
+from quorate.runtime.concurrency.tasks import ended
+from quorate.store.clock import store_time
+from quorate.store.optional import read_page
+from quorate.store.types import Content, Direction, Range
+
+DEPUTY_SECONDS: Final = 1.0
+"""How often the second in line checks for work."""
+RECHECK_SECONDS: Final = 5.0
+"""How often a sleeping process checks that its own key still exists. That needs no request."""
+
+
+class Standby:
+    """One process's position in the line of keys under `prefix`. Use it from one task."""
+
+    def __init__(self, context: ClaimContext, prefix: bytes, ttl: float) -> None:
+        self._context = context
+        self._store = context.store
+        self._prefix = prefix
+        self._ttl = ttl
+        self.key: EphemeralKey | None = None
+        """The key of this process, while it is in line."""
+        self._ahead: asyncio.Task[None] | None = None
+        """Ends when one of the two processes ahead has left."""
+        self._rank = 0
+
+    async def join(self) -> EphemeralKey:
+        """Join the end of the line, unless this process is in it. Return its key."""
+        if self.key is None:
+            arrival = b"%012x-" % (await store_time(self._store)).stamp_ms
+            key = EphemeralKey(self._context, self._prefix + arrival, self._ttl)
+            await key.put(self._context.client)
+            self.key = key
+        elif not self.key.proven:
+            await self.key.reattach(self._context.client)
+        return self.key
+
+    async def wait(self) -> bool:
+        """Join the line, and wait until this process should look for work.
+
+        Return True if it is first, and must go on watching. False asks for a single check.
+        """
+        while True:
+            key = await self.join()
+            if self._ahead is None or self._ahead.done():
+                await self._read_rank(key.key)
+            if self._ahead is None:
+                return True
+            with suppress(TimeoutError):
+                async with asyncio.timeout(DEPUTY_SECONDS if self._rank == 1 else RECHECK_SECONDS):
+                    await ended(self._ahead)
+            if self._rank == 1 and not self._ahead.done():
+                return False
+
+    def leave(self) -> None:
+        """Leave the line in the background, which wakes the next process."""
+        if self._ahead is not None:
+            self._ahead.cancel()
+        if self.key is not None:
+            self.key.remove_later()
+        self.key = self._ahead = None
+
+    async def _read_rank(self, own: bytes) -> None:
+        query = Range(self._prefix, own, 2, direction=Direction.DESCENDING, content=Content.KEYS)
+        page = await read_page(self._store, query)
+        self._rank, self._ahead = len(page.items), None
+        if page.items:
+            watching = self._wait_for_change(page.items[-1].key, own, page.revision)
+            self._ahead = self._context.scope.spawn(watching, name="standby")
+
+    async def _wait_for_change(self, start: bytes, end: bytes, revision: int) -> None:
+        # After an error, the next read of the rank reports it to the caller.
+        with suppress(QuorateError):
+            await wait_for_change(self._store, start, end, revision)
