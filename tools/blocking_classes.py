@@ -38,7 +38,7 @@ PACKAGE: Final = Path(__file__).parents[1] / "src" / "quorate"
 BY_HAND_MODULES: Final = (
     *("client.portal", "client.sync_mixins", "client.map_mixins", "client.database_mixins"),
     *("client.transaction_mixins", "client.file_mixins", "client.topic_mixins"),
-    *("client.kv_mixins", "client.lock_mixins"),
+    *("client.kv_mixins", "client.lock_mixins", "client.task_mixins"),
 )
 MODULES: Final = {
     "client.sync_recipes": Module(
@@ -105,6 +105,9 @@ MODULES: Final = {
             "SyncTransactions": "Transactions",
         },
     ),
+    "client.sync_tasks": Module(
+        "The blocking API for background tasks.", ("tasks.tasks",), {"SyncTasks": "Tasks"}
+    ),
     "client.sync_topic": Module(
         "The blocking topic API.", ("streams.client.topic",), {"SyncTopic": "Topic[Value]"}
     ),
@@ -144,6 +147,7 @@ MIXINS: Final = {
     "SyncFileEditor": "FileWriterBody",
     "SyncFiles": "FilesBody",
     "SyncTopic": "TopicBody[Value]",
+    "SyncTasks": "TasksBody",
 }
 """The hand-written bases of blocking classes."""
 FORMER_NAMES: Final = {"KV": "kv", "SyncClaim": "lock"}
@@ -153,6 +157,7 @@ ASYNC_ONLY: Final = {
     *("pages", "found_pages", "change_pages", "keys", "values", "batches", "all_pages"),
     *("stream_parts", "pieces", "publish_as", "refresh", "shown", "begin", "is_in", "is_in_body"),
     *("open_transaction", "snapshot", "streams", "poll_changes", "identity", "router", "next_edge"),
+    *("use_executor", "stage"),
 }
 HOMES: Final = {each: name for name, module in MODULES.items() for each in module.classes}
 """The module of each blocking class."""
@@ -170,6 +175,8 @@ BY_HAND: Final = {
     ("SyncDistributedTransaction", "enlist"),
     ("SyncDistributedTransaction", "send"),
     ("SyncDistributedTransaction", "add"),
+    ("SyncDistributedTransaction", "start"),
+    ("SyncTasks", "start"),
 }
 """Methods and attributes that a hand-written base has."""
 PAGES: Final = {

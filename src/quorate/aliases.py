@@ -19,6 +19,7 @@ ALIASES: Final = {
     "quorate.sql.django": "quorate.drivers.django",
     "quorate.sql.peewee": "quorate.drivers.peewee",
     "quorate.sql.sqlalchemy": "quorate.drivers.sqlalchemy",
+    "quorate.tasks.django": "quorate.drivers.django_tasks",
     "quorate.files.fsspec_files": "quorate.drivers.fsspec_files",
     "quorate.files.fsspec_filesystem": "quorate.drivers.fsspec_filesystem",
     "quorate.files.mount": "quorate.drivers.mount",

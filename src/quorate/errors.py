@@ -37,6 +37,11 @@
     │   │   └── WaitTimeout         the wait for a queue, barrier, latch or rate limit timed out
     │   ├── LockNotHeld             this task does not hold the lock
     │   └── StaleToken              a resource has already seen a newer fencing token
+    ├── TaskError
+    │   ├── TaskMissing             there is no such task, or its record has expired
+    │   ├── TaskFailed              the task has failed for good
+    │   ├── TaskCancelled           the task was cancelled
+    │   └── RetryLater              a task raises this to run again later
     ├── TransactionError
     │   ├── TransactionExists       a transaction with this name was committed, or is open
     │   ├── TransactionConflict     it was undone because of a conflicting concurrent change
@@ -367,6 +372,30 @@ class ServiceFailed(TransactionError):
     may_have_happened = True
     retry_after: float | None = 0.0
     """How many seconds the service asked to wait. None if a retry would fail in the same way."""
+
+
+class TaskError(QuorateError):
+    """Base class of errors about background tasks."""
+
+
+class TaskMissing(TaskError):
+    """There is no such task, or its record has expired."""
+
+
+class TaskFailed(TaskError):
+    """The task has failed for good. The message has its last error, and a note the traceback."""
+
+
+class TaskCancelled(TaskError):
+    """The task was cancelled, so it has no result."""
+
+
+class RetryLater(TaskError):
+    """Raise this in a task to run it again after `retry_after` seconds. It is not a failure."""
+
+    def __init__(self, retry_after: float = 0.0) -> None:
+        super().__init__(retry_after)
+        self.retry_after: float = float(retry_after)
 
 
 class BranchRefused(TransactionError):

@@ -50,6 +50,7 @@ from quorate.errors import (
     QuorateError,
     QuotaExceeded,
     Refused,
+    RetryLater,
     RowChanged,
     ServiceFailed,
     ServiceRefused,
@@ -61,6 +62,10 @@ from quorate.errors import (
     StorageFailed,
     StoreSealed,
     TableDamaged,
+    TaskCancelled,
+    TaskError,
+    TaskFailed,
+    TaskMissing,
     TransactionConflict,
     TransactionError,
     TransactionExists,
@@ -136,9 +141,11 @@ if TYPE_CHECKING:
         SyncSemaphore,
         SyncSequence,
     )
+    from quorate.client.sync_tasks import SyncTasks
     from quorate.client.sync_topic import SyncTopic
     from quorate.client.sync_transactions import SyncDistributedTransaction, SyncTransactions
     from quorate.client.sync_znodes import SyncZnodes
+    from quorate.client.task_mixins import SyncTaskHandle
     from quorate.client.topic_mixins import SyncProducer
     from quorate.dht.client.changes import ChangesMissed, MapChange
     from quorate.dht.client.codecs import JsonCodec
@@ -189,6 +196,7 @@ if TYPE_CHECKING:
     from quorate.streams.client.producer import Producer
     from quorate.streams.client.sender import Position
     from quorate.streams.client.topic import Topic
+    from quorate.tasks import task
     from quorate.transactions import DistributedTransaction
     from quorate.tree.client.znodes import Znodes
     from quorate.tree.znodes import Znode
@@ -303,6 +311,7 @@ __all__ = [
     "Refused",
     "RemovedPath",
     "Result",
+    "RetryLater",
     "Role",
     "Row",
     "RowChanged",
@@ -350,11 +359,17 @@ __all__ = [
     "SyncRegistry",
     "SyncSemaphore",
     "SyncSequence",
+    "SyncTaskHandle",
+    "SyncTasks",
     "SyncTopic",
     "SyncTransaction",
     "SyncTransactions",
     "SyncZnodes",
     "TableDamaged",
+    "TaskCancelled",
+    "TaskError",
+    "TaskFailed",
+    "TaskMissing",
     "TlsConfig",
     "Topic",
     "TopicInfo",
@@ -383,6 +398,7 @@ __all__ = [
     "put",
     "sort",
     "sort_async",
+    "task",
     "value",
     "version",
 ]
@@ -408,6 +424,9 @@ _NAMES_BY_MODULE: Final = {
         "SyncInstanceView SyncLatch SyncMembership SyncQueue SyncRateLimiter SyncRegistration "
         "SyncRegistry SyncSemaphore SyncSequence "
     ),
+    LazyModule("quorate.client.sync_tasks"): "SyncTasks",
+    LazyModule("quorate.client.task_mixins"): "SyncTaskHandle",
+    LazyModule("quorate.tasks"): "task",
     LazyModule("quorate.client.sync_topic"): "SyncTopic",
     LazyModule("quorate.client.sync_transactions"): "SyncDistributedTransaction SyncTransactions",
     LazyModule("quorate.client.sync_znodes"): "SyncZnodes",

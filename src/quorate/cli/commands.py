@@ -49,6 +49,7 @@ if TYPE_CHECKING:  # for the import rules
     import quorate.cli.topic
     import quorate.cli.transaction
     import quorate.cli.user
+    import quorate.cli.worker
     import quorate.cli.znode  # noqa: F401  for the import rules
 
 GROUPS: Final = {
@@ -104,6 +105,9 @@ GROUPS: Final = {
             LazyModule("quorate.cli.znode"),
             "list, get, put and delete ZooKeeper znodes",
         ),
+    },
+    "Run background tasks": {
+        "worker": (LazyModule("quorate.cli.worker"), "run tasks, schedules and plans"),
     },
     "Coordinate programs": {
         "lock": (LazyModule("quorate.cli.lock"), "run a command while holding a lock"),

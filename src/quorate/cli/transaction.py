@@ -5,8 +5,9 @@ from __future__ import annotations
 import argparse
 import json
 import logging
+import textwrap
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -19,17 +20,14 @@ from quorate.cli.options import (
     add_former_name,
     new_parser,
 )
-from quorate.cli.worker_program import load_program
+from quorate.cli.worker import add_program, run_transactions
+from quorate.cli.worker_program import Program, load_program, log_to_stderr
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest, PermissionDenied, TransactionMissing
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import PartKind, is_batch
 from quorate.transactions import TransactionInfo
 from quorate.transactions.encoding import values
-from quorate.transactions.enlisting.engines import is_django_configured
-from quorate.transactions.takeover.recovery import AT_ONCE
-
-AT_ONCE_IN_DJANGO: Final = 20
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -58,23 +56,13 @@ def build_parser() -> argparse.ArgumentParser:
     work = add_command(
         commands,
         "work",
-        "run a worker that executes queued plans and finishes the transactions of crashed "
-        "processes",
+        "run a worker for plans and transactions only; `quorate worker` also runs tasks",
         about="The worker imports the transactions' functions from your modules, and connects to\n"
         "databases through the SQLAlchemy engines that these modules define. It runs until "
         "stopped.",
         example="quorate transaction work shop.orders",
     )
-    work.add_argument(
-        "module", nargs="*", help="a module to import first, which creates your engines"
-    )
-    work.add_argument(
-        "--at-once",
-        type=int,
-        metavar="N",
-        help=f"run up to N plans and finish up to N other transactions concurrently ({AT_ONCE}, "
-        f"or {AT_ONCE_IN_DJANGO} with Django, where each step needs a database connection)",
-    )
+    add_program(work)
     add_connection(work)
     check = add_command(
         commands,
@@ -129,18 +117,18 @@ def run(arguments: list[str]) -> int:
     parsed = build_parser().parse_args(arguments)
     if parsed.command == "triggers":
         return undo_triggers.run(parsed)
-    program = load_program(parsed.module) if parsed.command in {"work", "check"} else []
+    program = load_program(parsed.module) if parsed.command in {"work", "check"} else Program()
 
     async def body(client: AsyncClient) -> int:
-        for each in program:
-            client.transactions.add(each)
         if parsed.command == "check":
+            for each in program.resources:
+                client.transactions.add(each)
             return await _check(client, parsed)
         if parsed.command == "list":
             await _list(client, parsed)
         elif parsed.command == "work":
-            usual = AT_ONCE_IN_DJANGO if is_django_configured() else AT_ONCE
-            await _work(client, usual if parsed.at_once is None else parsed.at_once)
+            log_to_stderr(logging.INFO)
+            await run_transactions(client, parsed, program)
         else:
             found = await _find(client, parsed.id)
             if parsed.command == "info":
@@ -172,20 +160,6 @@ async def _check(client: AsyncClient, arguments: argparse.Namespace) -> int:
     return 1 if misfits else 0
 
 
-async def _work(client: AsyncClient, at_once: int) -> None:
-    log = logging.StreamHandler()
-    log.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
-    logger = logging.getLogger("quorate")
-    logger.addHandler(log)
-    # Last, since the modules may set up logging of their own.
-    logger.propagate = False
-    for name, level in (("quorate", logging.WARNING), ("quorate.transactions", logging.INFO)):
-        logging.getLogger(name).setLevel(level)
-        logging.getLogger(name).disabled = False
-    logging.getLogger("quorate.transactions").info("the worker runs, for %s", client.url)
-    await client.transactions.work(at_once=at_once)
-
-
 async def _find(client: AsyncClient, beginning: str) -> TransactionInfo:
     transactions = client.transactions
     # A user may have no right to the name that an id's beginning would be.
@@ -207,7 +181,9 @@ async def _show(client: AsyncClient, found: TransactionInfo, arguments: argparse
         else:
             print(f"  {part.number:>3}  {part.state:<8} {part.kind:<9}  {part.action}")
             if part.error:
-                print(f"       {part.error}")
+                print(textwrap.indent(part.traceback or part.error, " " * 7))
+    if found.traceback and not arguments.json:
+        print(found.traceback)
     if arguments.values:
         await _show_values(client, found.id, as_json=arguments.json)
 
@@ -244,4 +220,6 @@ def _line(found: TransactionInfo, *, as_json: bool) -> str:
     began = found.began.astimezone().strftime("%Y-%m-%d %H:%M:%S")
     state = f"needs manual resolution: {found.parked}" if found.parked else found.phase
     state += f": {found.error}" if found.error else ""
+    if found.next_try is not None:
+        state += f", next try at {found.next_try.astimezone():%Y-%m-%d %H:%M:%S}"
     return f"{found.id}  {began}  {found.name or '-'}  {state}"

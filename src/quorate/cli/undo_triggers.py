@@ -33,7 +33,7 @@ def run(arguments: argparse.Namespace) -> int:
     """Run the command. Raises InvalidRequest if the modules have no engine."""
     engines = [
         django_support().engine_of(each) if isinstance(each, str) else each
-        for each in load_program(arguments.module)
+        for each in load_program(arguments.module).resources
         if isinstance(each, str) or hasattr(each, "dialect")
     ]
     if not engines:

@@ -2,40 +2,98 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 import types
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 
 from quorate.errors import InvalidRequest
+from quorate.tasks.outbox.table import dialect_of
 from quorate.transactions import Service
 from quorate.transactions.enlisting.engines import django_support
 from quorate.transactions.steps.own_sessions import use_app
 
 
-def load_program(modules: Sequence[str]) -> list[object]:
-    """Import modules, and return what `client.transactions.add` needs of their variables.
+@dataclass
+class Program:
+    """What a worker needs to know of the user's modules and settings."""
 
-    With DJANGO_SETTINGS_MODULE, Django is set up first, and its databases are returned too.
-    Steps will run in contexts of a Flask application that is among the variables.
+    resources: list[object] = field(default_factory=list)
+    """For `client.transactions.add`."""
+    outboxes: list[object] = field(default_factory=list)
+    """For `client.tasks.add_outbox`."""
+    queues: list[str] = field(default_factory=list)
+    limits: dict[str, dict[str, Any]] = field(default_factory=dict)
+    url: str | None = None
+    """The store that Django's settings name."""
+
+
+def load_program(modules: Sequence[str]) -> Program:
+    """Import modules, and find the databases and services among their variables.
+
+    With DJANGO_SETTINGS_MODULE, Django is set up first, and its databases and tasks count too.
+    Functions will run in contexts of a Flask application that is among the variables.
     Raises InvalidRequest if something can't be imported.
     """
     # As with `python -m`, the modules of the current directory count.
     sys.path.insert(0, os.getcwd())  # noqa: PTH109  a text
-    found: list[object] = []
+    program = Program()
     name = os.environ.get("DJANGO_SETTINGS_MODULE", "")
     try:
         if name:
-            import_module("django").setup()
-            found += django_support().aliases()
+            _load_django(program)
         for name in modules:
-            found += _resources(list(_variables(import_module(name))))
+            found = list(_resources(list(_variables(import_module(name)))))
+            program.resources += found
+            program.outboxes += filter(_may_have_outbox, found)
     except ImportError as error:
         raise InvalidRequest(f"the module {name!r} can't be imported: {error}") from error
-    return found
+    return program
+
+
+def log_to_stderr(level: int) -> None:
+    """Write Quorate's logs as text. Call it last, since modules may set up logging of their own."""
+    log = logging.StreamHandler()
+    log.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
+    logger = logging.getLogger("quorate")
+    logger.addHandler(log)
+    logger.propagate = False
+    logger.setLevel(max(level, logging.WARNING))
+    for name in ("quorate", "quorate.transactions", "quorate.worker"):
+        logging.getLogger(name).disabled = False
+    for name in ("quorate.transactions", "quorate.worker"):
+        logging.getLogger(name).setLevel(level)
+
+
+def _load_django(program: Program) -> None:
+    import django
+    from django.apps import apps
+
+    django.setup()
+    if find_spec("sqlalchemy") is not None:  # without it, no transaction has a branch in Django
+        program.resources += django_support().aliases()
+    if not apps.is_installed("quorate.drivers.django_tasks"):
+        return
+    from quorate.drivers.django_tasks.backend import configured_backends
+
+    for backend in configured_backends():
+        backend.load_tasks()
+        program.url = program.url or backend.url
+        program.outboxes += backend.databases
+        program.queues += sorted(backend.queues)
+        program.limits |= backend.limits
+
+
+def _may_have_outbox(resource: object) -> bool:
+    with suppress(InvalidRequest):
+        return bool(dialect_of(resource))
+    return False
 
 
 def _variables(module: types.ModuleType) -> Iterator[object]:

@@ -168,6 +168,7 @@ class AsyncClient:
         self._chunks: ChunkRouter | None = None
         self._files: lazy.Files | None = None
         self._transactions: lazy.Transactions | None = None
+        self._tasks: lazy.Tasks | None = None
         self._streams: lazy.Streams | None = None
         self._own_broker: Broker | None = None
         self._znodes: lazy.Znodes | None = None
@@ -533,8 +534,19 @@ class AsyncClient:
                 self.database,
                 self.list_databases,
                 lambda: self.streams,
+                lambda *call: self.tasks.stage(*call),  # noqa: PLW0108  tasks are loaded late
             )
         return self._transactions
+
+    @property
+    def tasks(self) -> lazy.Tasks:
+        """Starts, inspects, schedules and runs background tasks."""
+        self._process.check()
+        if self._tasks is None:
+            from quorate.tasks import Tasks
+
+            self._tasks = Tasks(self._context, self._randomness)
+        return self._tasks
 
     @property
     def files(self) -> lazy.Files:
@@ -707,6 +719,8 @@ class AsyncClient:
 
     async def close(self) -> None:
         """Revoke leases, end watches, close connections."""
+        if self._tasks is not None and not self._closed:
+            await self._tasks.close()
         if self._transactions is not None and not self._closed:
             await self._transactions.close()  # what still ends may need the rest
         self._closed = True

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from quorate.client.sync_database import SyncDatabase
     from quorate.client.sync_files import SyncFiles
     from quorate.client.sync_maps import SyncMap, SyncMergingMap
+    from quorate.client.sync_tasks import SyncTasks
     from quorate.client.sync_topic import SyncTopic
     from quorate.client.sync_transactions import SyncDistributedTransaction, SyncTransactions
     from quorate.client.sync_znodes import SyncZnodes
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from quorate.streams.client.listing import GroupInfo, TopicInfo
     from quorate.streams.client.streams import Streams
     from quorate.streams.client.topic import Topic
+    from quorate.tasks import Tasks
     from quorate.transactions import DistributedTransaction, Transactions
     from quorate.tree.client.znodes import Znodes
 
@@ -53,9 +55,11 @@ __all__ = [
     "SyncFiles",
     "SyncMap",
     "SyncMergingMap",
+    "SyncTasks",
     "SyncTopic",
     "SyncTransactions",
     "SyncZnodes",
+    "Tasks",
     "Topic",
     "TopicInfo",
     "Transactions",
@@ -84,6 +88,8 @@ _MODULES: Final = {
     "TopicInfo": LazyModule("quorate.streams.client.listing"),
     "Streams": LazyModule("quorate.streams.client.streams"),
     "Topic": LazyModule("quorate.streams.client.topic"),
+    "SyncTasks": LazyModule("quorate.client.sync_tasks"),
+    "Tasks": LazyModule("quorate.tasks"),
     "SyncTopic": LazyModule("quorate.client.sync_topic"),
     "Transactions": LazyModule("quorate.transactions"),
     "SyncZnodes": LazyModule("quorate.client.sync_znodes"),

@@ -615,6 +615,13 @@ class ClientBase(Blocking[AsyncClient]):
         return sync_transactions.SyncTransactions(self._portal, self._wrapped.transactions)
 
     @property
+    def tasks(self) -> lazy.SyncTasks:
+        """Starts, inspects, schedules and runs background tasks."""
+        from quorate.client import sync_tasks
+
+        return sync_tasks.SyncTasks(self._portal, self._wrapped.tasks)
+
+    @property
     def files(self) -> lazy.SyncFiles:
         """The file API. Raises `UnsupportedByEngine` if there are no nodes and no `files=`."""
         from quorate.client import sync_files

@@ -15,8 +15,8 @@ from quorate.store.types import Compare
 from quorate.streams.client.message import Message
 from quorate.transactions.info import Misfit, PartInfo, TransactionInfo
 from quorate.transactions.plans import Plan, Step
-from quorate.transactions.steps.caller import Retry
 from quorate.transactions.steps.functions import Function
+from quorate.transactions.steps.retries import Retry
 from quorate.transactions.takeover.recovery import AT_ONCE
 from quorate.transactions.transaction import DistributedTransaction
 from quorate.transactions.transactions import Transactions

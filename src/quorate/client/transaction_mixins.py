@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from collections.abc import Callable
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, overload
@@ -16,7 +17,7 @@ from quorate.streams.client.destination import GivenHeaders
 from quorate.transactions.current import enter, open_transaction
 from quorate.transactions.dependencies import check_not_in_dependency
 from quorate.transactions.enlisting.engines import django_support
-from quorate.transactions.transaction import DistributedTransaction, SessionT
+from quorate.transactions.transaction import Arguments, DistributedTransaction, SessionT
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine
@@ -151,6 +152,19 @@ class DistributedTransactionBody:
         """
         send = partial(self._wrapped.send, getattr(target, "_wrapped", target), *arguments)
         self._portal.run(lambda: send(key=key, headers=headers, order=order, timeout=timeout))
+
+    def start(
+        self,
+        task: Callable[Arguments, object],
+        /,
+        *arguments: Arguments.args,
+        **keywords: Arguments.kwargs,
+    ) -> str:
+        """Start a background task atomically with the commit, and return the task's id.
+
+        Raises InvalidRequest for arguments that can't be stored.
+        """
+        return self._portal.run(lambda: self._wrapped.start(task, *arguments, **keywords))
 
     def add(self, counter: Any, amount: int = 1) -> None:
         """Add to a shared counter, atomically with the commit."""

@@ -24,12 +24,18 @@ class Action:
         self.may_run_elsewhere: bool = False
         """Whether a service may still work on a try whose answer nobody has got."""
         self._running = 0
+        self._counted = 0
         self._ended: asyncio.Event | None = None
 
     @property
     def is_running(self) -> bool:
         """Whether it may still act."""
         return self._running > 0
+
+    @property
+    def late_tries(self) -> int:
+        """How many tries still run although nobody waits for them."""
+        return self._running - self._counted
 
     def begin(self) -> None:
         """Note that the step, or a thread of it, has begun."""
@@ -45,9 +51,11 @@ class Action:
     def counted(self) -> Iterator[None]:
         """Let it run while the body does."""
         self.begin()
+        self._counted += 1
         try:
             yield
         finally:
+            self._counted -= 1
             self.end()
 
     async def stop(self) -> None:

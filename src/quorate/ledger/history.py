@@ -84,6 +84,7 @@ def final_changes(store: Store, ledger: Ledger, phase: Phase, now_ms: int) -> li
         summary.result if committed else b"",
         ledger.transaction.planned,
         tuple((number, part.kind, _shown(part.action or part.confirm)) for number, part in parts),
+        summary.traceback,
     )
     changes: list[Operation] = [
         Put(records.outcome_key(name, identifier), encode(finished)),

@@ -75,6 +75,8 @@ class Ledger:
         """Set if this process owns the transaction."""
         self.is_over: bool = False
         """Whether this process has nothing more to do for it."""
+        self.may_postpone: bool = False
+        """Whether a worker has taken it, which gives it up while it waits for a retry."""
         self.has_ended: bool = False
         """Whether its records were deleted."""
         self.id: str = identifier

@@ -37,6 +37,8 @@ The transaction's own key can't get further fields, since nodes check its format
 NEEDS_VALUES: Final = "quorate.transactions.values:decode"
 """The action of that part. A worker of an earlier release lacks it, and so leaves the transaction
 to others instead of misreading it."""
+POSTPONED: Final = "@"
+"""To a worker of an earlier release, an owner that begins with this is a dead process."""
 TYPED: Final = b"\xc1"
 """Precedes an encoding with extensions. No MessagePack begins with it."""
 TOPIC: Final = "quorate.topic:"
@@ -65,7 +67,8 @@ class Transaction(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     phase: Phase
     owner: str = ""
-    """The process that runs it, as the end of its key below OWNERS. Empty if none does."""
+    """The process that runs it, as the end of its key below OWNERS. Empty if none does, or
+    `POSTPONED` and a time while it waits for a retry."""
     name: str = ""
     """The name that the program gave it, or empty."""
     began_ms: int = 0
@@ -82,6 +85,12 @@ class Transaction(msgspec.Struct, array_like=True, frozen=True, gc=False):
         """Whether it is a plan whose steps are still to be run."""
         return self.planned and self.phase is Phase.OPEN
 
+    @property
+    def due_ms(self) -> int:
+        """When a worker should take it for a retry, or 0 if it does not wait for one."""
+        found = re.fullmatch(POSTPONED + r"([0-9]{1,14})", self.owner)
+        return int(found[1]) if found else 0
+
 
 class PlannedCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """How another process calls the action of a part that it has not begun itself."""
@@ -97,6 +106,18 @@ class PlannedCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
     needs_service: bool = False
     """What `Part.with_headers` says of the action, in the records of earlier releases."""
     tries_in_outage: int = 0
+    only_for: tuple[str, ...] = ()
+    """The import paths of the only errors that are, if there are any."""
+
+
+class Retrying(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The failed tries of a part's action, undo or confirm. They outlive the process."""
+
+    is_end: bool
+    """Whether they were tries to undo or confirm it."""
+    failures: int
+    due_ms: int
+    """When the next try may begin, by the store's clock."""
 
 
 class Suspicion(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -153,11 +174,21 @@ class Part(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The places of the targets for which the process that recorded it had a `Service`."""
     origin: str = ""
     """In the summary: the id of the store that began the transaction, if this one is a copy."""
+    retrying: Retrying | None = None
+    """Set after a failed try, if another one is to come."""
+    traceback: str = ""
+    """Of `error`."""
 
     @property
     def targets(self) -> tuple[str, str, str]:
         """What acts, confirms and undoes."""
         return self.action, self.confirm, self.undo
+
+    def tries_so_far(self, *, is_end: bool) -> Retrying:
+        """Return the failed tries of its action, or those to end it."""
+        if self.retrying is not None and self.retrying.is_end == is_end:
+            return self.retrying
+        return Retrying(is_end, 0, 0)
 
     @property
     def progress(self) -> PartProgress:
@@ -188,6 +219,7 @@ class Finished(msgspec.Struct, array_like=True, frozen=True, gc=False):
     planned: bool = False
     steps: tuple[tuple[int, PartKind, str], ...] = ()
     """The numbers, kinds and actions of its first parts."""
+    traceback: str = ""
 
 
 _transaction = msgspec.msgpack.Decoder(Transaction)

@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 import re
+import traceback
 from typing import Final
 
 from quorate.store.credentials import without_password
 
 CHARACTERS_MAX: Final = 1000
+TRACEBACK_BYTES_MAX: Final = 8000
 _LOGIN: Final = re.compile(r"(://[^\s:/@]*):\S*@")
 _PARAMETER: Final = re.compile(r"(?i)([?&;][\w-]*(?:password|pwd|secret|token|key)=)[^\s&'\")]+")
+
+
+class ReportedError(Exception):
+    """Stands for an error of which only the description and the traceback are known."""
+
+    def __init__(self, description: str, traceback: str) -> None:
+        super().__init__(description)
+        self.traceback = traceback
 
 
 def redacted(text: str, *urls: str) -> str:
@@ -22,8 +32,30 @@ def redacted(text: str, *urls: str) -> str:
     return text if len(text) <= CHARACTERS_MAX else f"{text[:CHARACTERS_MAX]}..."
 
 
+def traceback_of(error: BaseException, *urls: str) -> str:
+    """Return an error's traceback from the user's first frame on, redacted.
+
+    A long one keeps its beginning, which has the first cause, and its end.
+    """
+    if isinstance(error, ReportedError):
+        return error.traceback
+    frame = error.__traceback__
+    while frame is not None and frame.tb_frame.f_globals.get("__name__", "").startswith("quorate."):
+        frame = frame.tb_next
+    if frame is None:
+        return ""
+    pieces = traceback.format_exception(type(error), error, frame)
+    whole = "".join(redacted(each, *urls) for each in pieces).encode()
+    if len(whole) > TRACEBACK_BYTES_MAX:
+        half = TRACEBACK_BYTES_MAX // 2
+        whole = whole[:half] + b"\n  ...\n" + whole[-half:]
+    return whole.decode(errors="ignore").rstrip()
+
+
 def described(error: BaseException, *urls: str) -> str:
     """Return an error's type and text, redacted."""
+    if isinstance(error, ReportedError):
+        return redacted(str(error), *urls)
     try:
         text = str(error)
     except Exception:  # noqa: BLE001  a user's `__str__` must not keep a transaction from its end

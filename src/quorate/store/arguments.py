@@ -104,6 +104,8 @@ def _parameters_of(function: types.FunctionType) -> list[Parameter]:
     hints = hints_of(function)
     found = []
     for place, each in enumerate(signatures.signature_of(function).parameters.values()):
+        if each.kind not in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY):
+            continue  # a keyword with its name is not meant for it
         by_place = each.kind is each.POSITIONAL_OR_KEYWORD
         if parameter := _parameter(each.name, place if by_place else None, hints.get(each.name)):
             found.append(parameter)

@@ -1,4 +1,4 @@
-"""The pytest fixtures `quorate_simulation` and `quorate_url`.
+"""The pytest fixtures `quorate_simulation`, `quorate_url` and `quorate_tasks`.
 
 Put `pytest_plugins = ["quorate.testing.plugin"]` into a `conftest.py`, then write:
 
@@ -11,6 +11,9 @@ repeats one that failed.
 `quorate_url` gives each test an empty store: in memory, or with
 `pytest --quorate-url postgresql://localhost/test` in a schema of its own. With
 `--quorate-files s3://bucket/tests`, the bytes of its files are there until the test ends.
+
+`quorate_tasks` runs the background tasks of that store when the test calls `run()` or
+`advance(seconds)`.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ from quorate.engines.objects.port import ObjectStore
 from quorate.errors import QuorateError
 from quorate.store.credentials import without_password
 from quorate.testing import ALL, OVERTIME_SECONDS, FaultKind, Result, Service, simulate
+from quorate.testing.tasks import TaskRunner, task_runner
 
 if TYPE_CHECKING:  # it needs psycopg
     from quorate.engines.postgresql import PostgreSqlStore
@@ -144,6 +148,13 @@ def quorate_url(
     finally:
         if url.startswith("postgres"):
             _run(_drop_schema(url), f"the schema {name} was not dropped")
+
+
+@pytest.fixture
+def quorate_tasks(quorate_url: str) -> Iterator[TaskRunner]:
+    """Runs the tasks that the test has started, in the test's own thread, and skips time."""
+    with task_runner(quorate_url) as runner:
+        yield runner
 
 
 def _run(work: Coroutine[Any, Any, None], what_failed: str) -> None:

@@ -7,8 +7,9 @@ There is no coordinator to deploy. The decision is a commit in the store, and an
 from quorate.aliases import install_aliases
 from quorate.transactions.call import Call, Operation
 from quorate.transactions.plans import Plan, Step
-from quorate.transactions.steps.caller import Retry, current_call
+from quorate.transactions.steps.caller import current_call
 from quorate.transactions.steps.functions import step
+from quorate.transactions.steps.retries import Retry
 from quorate.transactions.steps.services import Service
 from quorate.transactions.transaction import DistributedTransaction, current_transaction
 from quorate.transactions.transactions import Misfit, PartInfo, TransactionInfo, Transactions

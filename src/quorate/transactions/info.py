@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 
 import msgspec
 
-from quorate.ledger.ledger import Ledger
-from quorate.ledger.records import Finished, PartKind, Transaction
+from quorate.ledger.ledger import NO_SUMMARY, Ledger
+from quorate.ledger.records import Finished, Part, PartKind, Transaction
 from quorate.ledger.redaction import redacted
 
 
@@ -27,6 +27,10 @@ class TransactionInfo(msgspec.Struct, frozen=True):
     """When it finished."""
     error: str = ""
     """Why it was undone, or a note that an operator ran `forget`. `unfinished` leaves it empty."""
+    traceback: str = ""
+    """Where a plan's step raised that error."""
+    next_try: datetime | None = None
+    """When a worker takes it again, if it waits for a retry."""
 
 
 class PartInfo(msgspec.Struct, frozen=True):
@@ -38,6 +42,9 @@ class PartInfo(msgspec.Struct, frozen=True):
     action: str
     error: str
     """Why it failed, or why it could not be finished so far."""
+    traceback: str = ""
+    failures: int = 0
+    """How many tries have failed, while another one is to come."""
 
 
 class Misfit(msgspec.Struct, frozen=True):
@@ -50,16 +57,20 @@ class Misfit(msgspec.Struct, frozen=True):
     """Which part can't be finished, and how to fix that."""
 
 
-def unfinished_info(identifier: str, transaction: Transaction, error: str = "") -> TransactionInfo:
+def unfinished_info(
+    identifier: str, transaction: Transaction, summary: Part = NO_SUMMARY
+) -> TransactionInfo:
     """Describe a transaction that has not ended."""
     return TransactionInfo(
         identifier,
         transaction.name,
         transaction.phase.name.lower(),
         _time(transaction.began_ms),
-        transaction.owner,
+        "" if transaction.due_ms else transaction.owner,
         redacted(transaction.parked),
-        error=error,
+        error=summary.error,
+        traceback=summary.traceback,
+        next_try=_time(transaction.due_ms) if transaction.due_ms else None,
     )
 
 
@@ -67,7 +78,9 @@ def finished_info(identifier: str, name: str, outcome: Finished) -> TransactionI
     """Describe a finished transaction."""
     phase = "committed" if outcome.committed else "undone"
     began, ended = _time(outcome.began_ms), _time(outcome.ended_ms)
-    return TransactionInfo(identifier, name, phase, began, "", "", ended, outcome.error)
+    return TransactionInfo(
+        identifier, name, phase, began, "", "", ended, outcome.error, outcome.traceback
+    )
 
 
 def unfinished_parts(ledger: Ledger) -> list[PartInfo]:
@@ -79,6 +92,8 @@ def unfinished_parts(ledger: Ledger) -> list[PartInfo]:
             part.state.name.lower(),
             redacted(part.action or part.confirm, *part.targets),
             redacted(part.error, *part.targets),
+            part.traceback,
+            part.retrying.failures if part.retrying else 0,
         )
         for number, part in sorted(ledger.parts.items())
     ]

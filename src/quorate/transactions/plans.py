@@ -25,8 +25,8 @@ from quorate.errors import (
 from quorate.ledger import history
 from quorate.ledger.action import Action
 from quorate.ledger.ledger import Ledger
-from quorate.ledger.records import Part, PartKind, PlannedCall, wake
-from quorate.ledger.redaction import described, is_url
+from quorate.ledger.records import Part, PartKind, wake
+from quorate.ledger.redaction import is_url
 from quorate.protocol.commit import PartState, to_begin
 from quorate.runtime.concurrency.tasks import TaskScope, ended, shielded
 from quorate.store.port import Store
@@ -36,16 +36,26 @@ from quorate.transactions.coordination.coordinator import STORE_PAUSE_SECONDS, C
 from quorate.transactions.coordination.results import Step
 from quorate.transactions.current import enter
 from quorate.transactions.encoding import values
-from quorate.transactions.steps.caller import DEFAULT_RETRY, Caller, Retry, check_timeout, target_of
+from quorate.transactions.steps.caller import (
+    DEFAULT_RETRY,
+    POSTPONE_SECONDS,
+    Caller,
+    CrashingCallError,
+    check_timeout,
+    planned_call,
+    retry_of,
+    target_of,
+    wait_for_retry,
+)
 from quorate.transactions.steps.functions import (
     Function,
     arguments_for,
     check_calls,
     function_at,
     parameters_of,
-    path_of,
     with_results,
 )
+from quorate.transactions.steps.retries import ONCE, Retry, failure_of, with_failure
 from quorate.transactions.steps.services import as_sent
 
 STEPS_MAX: Final = 1_000
@@ -105,15 +115,8 @@ class Plan:
         check_timeout(timeout)
         targets = [each for each in (action, undo, confirm) if each is not None]
         known = list(as_sent(targets, known))
-        call = PlannedCall(
-            tuple((place, each.number) for place, each in needed.items()),
-            timeout,
-            retry.tries,
-            retry.pause,
-            retry.longest_pause,
-            tuple(map(path_of, retry.never_for)),
-            tries_in_outage=retry.tries_in_outage,
-        )
+        taken = tuple((place, each.number) for place, each in needed.items())
+        call = msgspec.structs.replace(planned_call(retry, timeout), results=taken)
         number = len(self.parts) + 1
         part = Part(
             PartKind.CALL,
@@ -208,9 +211,17 @@ class PlannedTransactions:
         async def commit() -> None:
             self._runs[run] = asyncio.current_task()
             try:
-                await run.all_steps()
+                due_ms = await run.all_steps()
+            except CrashingCallError as error:
+                await self._coordinator.park(
+                    ledger, f"{error}. Then `retry` it, or `skip` the step"
+                )
+                return
             finally:
                 del self._runs[run]
+            if due_ms:
+                await self._coordinator.postpone(ledger, due_ms)
+                return
             if ledger.transaction.name or ledger.summary.keep_ms:
                 ledger.summarize(result=results.encode_steps(ledger.parts))
             await _outlast(lambda: self._coordinator.commit(ledger), Unavailable)
@@ -272,9 +283,14 @@ class _Run:
         self._is_interrupted = False
         self._returned: list[int] = []
         """The steps that have returned since the last ones were begun."""
+        self._pausing: dict[int, int] = {}
+        """The steps that wait long for their next try, and when that is due."""
 
-    async def all_steps(self) -> None:
-        """Run all steps that are left. Raises the error of the first one that fails."""
+    async def all_steps(self) -> int:
+        """Run all steps that are left, and return 0. Raises the error of the first one that fails.
+
+        In a worker, return a time instead if all steps that could run have to wait until then.
+        """
         parts = self.ledger.parts
         # Nobody knows whether these have acted. They run again, with the same keys.
         ready = [each for each, part in parts.items() if part.state is PartState.BEGUN]
@@ -292,6 +308,9 @@ class _Run:
                 self._fail(error)
             if not self._steps and not self._one_ran.is_set():
                 break
+            if self._only_waits():
+                self.interrupt()
+                return min(self._pausing.values())
             await self._one_ran.wait()
             self._one_ran.clear()
             ready = to_begin(parts, {each for done in self._returned for each in followers[done]})
@@ -300,6 +319,12 @@ class _Run:
             raise self._failure
         if lost := [each for each, part in parts.items() if part.state is PartState.BEGUN]:
             raise RuntimeError(f"step {lost[0]} was interrupted before it returned")
+        return 0
+
+    def _only_waits(self) -> bool:
+        if self._failure or self._one_ran.is_set() or len(self._pausing) < len(self._steps):
+            return False
+        return not any(action.is_running for action in self.ledger.actions.values())
 
     def interrupt(self) -> None:
         """Cancel the steps. Whatever they raise from now on is no failure of the plan."""
@@ -365,9 +390,10 @@ class _Run:
 
     def _note_done(self, number: int, result: object) -> None:
         stored = values.encode(result, f"the result of step {number}")
-        done = msgspec.structs.replace(
-            self.ledger.parts[number], state=PartState.DONE, result=stored
+        part = msgspec.structs.replace(
+            self.ledger.parts[number], error="", traceback="", retrying=None
         )
+        done = msgspec.structs.replace(part, state=PartState.DONE, result=stored)
         self.ledger.note(number, self.ledger.checked(done))
 
     def _ran(self, task: asyncio.Task[None]) -> None:
@@ -375,20 +401,52 @@ class _Run:
         self._one_ran.set()
 
     async def _step(self, number: int, action: Action) -> None:
-        part = self.ledger.parts[number]
         call = Call(self.ledger.id, number, Operation.ACT)
         try:
-            async with UNLIMITED if is_url(part.action) else self._room:
-                if action.is_stopped:
-                    return
-                result = await self._caller.act_as_planned(call, part, action)
-            action.unrecorded[:] = [result]
-            self._note_done(number, result)
-            self._returned.append(number)
-        except Exception as error:  # noqa: BLE001  users' functions raise what they like
-            if self._is_interrupted:
+            while await self._wait_until_due(number, action):
+                part = self.ledger.parts[number]
+                try:
+                    async with UNLIMITED if is_url(part.action) else self._room:
+                        if action.is_stopped:
+                            return
+                        result = await self._caller.try_recorded(call, part, action)
+                except Exception as error:
+                    if action.is_stopped or not await self._record_retry(call, error):
+                        raise
+                    continue
+                action.unrecorded[:] = [result]
+                self._note_done(number, result)
+                self._returned.append(number)
                 return
-            self._fail(error)
-            reason = described(error, *part.targets)
-            failed = msgspec.structs.replace(part, state=PartState.FAILED, error=reason)
-            self.ledger.note(number, failed)
+        except CrashingCallError as error:
+            self._fail(error)  # the step stays begun, so that `retry` runs it again
+        except Exception as error:  # noqa: BLE001  users' functions raise what they like
+            if not self._is_interrupted:
+                self._fail(error)
+                part = self.ledger.parts[number]
+                failed = with_failure(part, failure_of(error, ONCE, *part.targets))
+                self.ledger.note(number, msgspec.structs.replace(failed, state=PartState.FAILED))
+
+    async def _wait_until_due(self, number: int, action: Action) -> bool:
+        """Wait for the end of a step's pause. Return whether it should be tried then."""
+        due_ms = self.ledger.parts[number].tries_so_far(is_end=False).due_ms
+        if seconds := await self._coordinator.seconds_until(due_ms):
+            if self.ledger.may_postpone and seconds > POSTPONE_SECONDS:
+                self._pausing[number] = due_ms
+                self._one_ran.set()
+            try:
+                await wait_for_retry(seconds, action)
+            finally:
+                self._pausing.pop(number, None)
+        return not action.is_stopped
+
+    async def _record_retry(self, call: Call, error: Exception) -> bool:
+        """Record a failed try, and when the next one is due. Return False if there is none."""
+        part = self.ledger.parts[call.part]
+        assert part.planned is not None
+        retry = retry_of(part.planned)
+        failure = failure_of(error, retry, *part.targets)
+        if not await self._coordinator.note_retry(self.ledger, call, failure, retry):
+            return False
+        await _outlast(lambda: self._coordinator.record(self.ledger), Unavailable, OutcomeUnknown)
+        return True

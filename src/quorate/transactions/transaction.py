@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar, overload
 
 import msgspec
 
@@ -62,14 +62,13 @@ from quorate.transactions.messages.outbox import Outbox
 from quorate.transactions.savepoints import Effects
 from quorate.transactions.steps.caller import (
     DEFAULT_RETRY,
-    ONCE,
     Caller,
-    Retry,
     check_timeout,
     find_call,
     target_of,
 )
 from quorate.transactions.steps.functions import Function, check_calls, parameters_of
+from quorate.transactions.steps.retries import ONCE, Retry
 from quorate.transactions.steps.services import as_sent
 from quorate.transactions.time_limit import TimeLimit
 
@@ -88,6 +87,11 @@ if TYPE_CHECKING:
 
 SessionT = TypeVar("SessionT", bound="Session")
 AsyncSessionT = TypeVar("AsyncSessionT", bound="AsyncSession")
+
+Arguments = ParamSpec("Arguments")
+TaskWrites: TypeAlias = Callable[[], Awaitable[list[Operation]]]
+StageTask: TypeAlias = Callable[..., tuple[str, TaskWrites]]
+"""Takes a task, its arguments and its keywords. Returns its id, and what makes its writes."""
 
 PARTS_MAX: Final = 10_000
 VOTE_SECONDS: Final = 60.0
@@ -119,6 +123,7 @@ class TransactionContext(NamedTuple):
     files: Callable[[], lazy.Files]
     scope: TaskScope
     clock: Clock
+    stage_task: StageTask
 
 
 @checked
@@ -149,6 +154,7 @@ class DistributedTransaction:
         self._latest: tuple[int, ...] = ()
         self._conditions: list[Compare] = []
         self._changes: list[Operation] = []
+        self._tasks: dict[str, TaskWrites] = {}
         self._files: lazy.FileTransaction | None = None
         self._counters: dict[Counter, int] = {}
         self._outbox = Outbox(context.store, self._ledger, context.messages.topics.producers)
@@ -465,6 +471,25 @@ class DistributedTransaction:
         self._note_message(number, self._context.caller.services.marked(message))
         self._effects.tie(partial(self._ledger.note, number, CANCELLED_MESSAGE))
 
+    def start(
+        self,
+        task: Callable[Arguments, object],
+        /,
+        *arguments: Arguments.args,
+        **keywords: Arguments.kwargs,
+    ) -> str:
+        """Start a background task atomically with the commit, and return the task's id.
+
+        Raises InvalidRequest for arguments that can't be stored.
+        """
+        self._check_open()
+        self._effects.cancel_rolled_back()
+        task_id, writes = self._context.stage_task(task, arguments, keywords)
+        if task_id not in self._tasks:  # else it has the name of an earlier one
+            self._tasks[task_id] = writes
+            self._effects.tie(partial(self._tasks.pop, task_id))
+        return task_id
+
     def _note_message(self, number: int, message: Part) -> None:
         self._ledger.note(number, message)
         if message.order:
@@ -733,6 +758,8 @@ class DistributedTransaction:
         ledger = self._ledger
         for number, batch in (await self._outbox.parts()).items():
             self._note_message(number, batch)
+        for writes in self._tasks.values():
+            self._changes += await writes()
         conditions, offsets = self._consumed.commit()
         self._conditions += conditions
         self._changes += offsets

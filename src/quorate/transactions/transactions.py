@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Literal
+from typing import Any, Literal, NoReturn
 
 from quorate.errors import InvalidRequest, QuorateError, Unavailable, UnsupportedByEngine
 from quorate.ledger import history
@@ -29,12 +29,14 @@ from quorate.transactions.messages.messages import Messages
 from quorate.transactions.messages.topic_relay import TopicRelay
 from quorate.transactions.plans import Plan, PlannedTransactions, Step
 from quorate.transactions.steps.caller import Caller
+from quorate.transactions.steps.execution import Executor
 from quorate.transactions.steps.services import Service, Services
 from quorate.transactions.takeover.fit import Fit
 from quorate.transactions.takeover.recovery import AT_ONCE, Recovery
 from quorate.transactions.takeover.repairs import Repairs
 from quorate.transactions.transaction import (
     DistributedTransaction,
+    StageTask,
     TransactionContext,
     current_transaction,
 )
@@ -50,12 +52,16 @@ def _no_streams() -> Streams:
     raise UnsupportedByEngine("these transactions were made without topics")
 
 
+def _no_tasks(*_: object) -> NoReturn:
+    raise UnsupportedByEngine("these transactions were made without tasks")
+
+
 @checked
 class Transactions:
     """The transactions of one store."""
 
     @renamed(chance="randomness")
-    def __init__(
+    def __init__(  # noqa: PLR0913, PLR0917  what else of the client a transaction can use
         self,
         context: ClaimContext,
         randomness: Randomness,
@@ -63,6 +69,7 @@ class Transactions:
         database: Callable[[str], Database],
         databases: Callable[[], Awaitable[Sequence[DatabaseInfo]]] = _no_databases,
         streams: Callable[[], Streams] = _no_streams,
+        stage_task: StageTask = _no_tasks,
     ) -> None:
         self._database = database
         self._databases = databases
@@ -85,6 +92,7 @@ class Transactions:
         coordinator = self._coordinator = Coordinator(
             context.store, owner, context.scope, context.clock, randomness, enders
         )
+        coordinator.has_late_try = caller.has_late_try
         self._context = TransactionContext(
             context.store,
             coordinator,
@@ -96,6 +104,7 @@ class Transactions:
             files,
             context.scope,
             context.clock,
+            stage_task,
         )
         self._planned = PlannedTransactions(context.store, coordinator, caller, context.scope)
         self._fit = Fit(context.store, engines, messages.topics, self._services)
@@ -218,6 +227,10 @@ class Transactions:
                 await self._recovery.work(at_once)
         finally:
             sweeping.cancel()
+
+    def use_executor(self, children: Executor) -> None:
+        """Let child processes run the functions that `work` calls. The worker command does so."""
+        self._context.caller.children = children
 
     async def check(self) -> list[Misfit]:
         """Return the unfinished transactions that `work` could not finish in this process.

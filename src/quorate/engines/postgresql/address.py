@@ -72,6 +72,10 @@ class Address:
         """Return libpq's parameters for one of the servers. They may hold a password."""
         return dict(self._servers[server])
 
+    def libpq_parameters(self) -> dict[str, str]:
+        """Return libpq's parameters for all of the servers. They may hold a password."""
+        return dict(self._given)
+
     def login(self, server: int) -> tuple[str, str, str, str]:
         """Return the host, port, database and user for a server, with libpq's defaults."""
         given = self._servers[server]

@@ -105,6 +105,11 @@ class PostgreSqlStore:
         return [self._address.login(server) for server in range(len(self._address))]
 
     @property
+    def libpq_parameters(self) -> dict[str, str]:
+        """How to connect to the store's database, which may have an outbox of tasks too."""
+        return self._address.libpq_parameters()
+
+    @property
     def capabilities(self) -> Capabilities:
         """The features of this engine: all."""
         return CAPABILITIES

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -29,20 +30,22 @@ from quorate.errors import (
 )
 from quorate.ledger import history
 from quorate.ledger.action import Action
-from quorate.ledger.duties import PROCESS_ENDED, left
+from quorate.ledger.duties import PROCESS_ENDED, holds_locks, left
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.owner import Owner
 from quorate.ledger.records import (
+    POSTPONED,
     Named,
     Part,
     PartKind,
+    Retrying,
     Transaction,
     encode,
     is_batch,
     name_key,
     parked_key,
 )
-from quorate.ledger.redaction import described, redacted
+from quorate.ledger.redaction import described, redacted, traceback_of
 from quorate.protocol.commit import Duty, PartState, Phase
 from quorate.runtime.concurrency.tasks import TaskScope, ended
 from quorate.runtime.ports import Clock, Randomness
@@ -57,7 +60,8 @@ from quorate.transactions.coordination.names import holder_of
 from quorate.transactions.coordination.turns import Doubt, PartitionTurns
 from quorate.transactions.current import enter
 from quorate.transactions.encoding import values
-from quorate.transactions.steps.caller import COMPLETION_RETRY, pause_after
+from quorate.transactions.steps.caller import COMPLETION_RETRY, POSTPONE_SECONDS
+from quorate.transactions.steps.retries import Cause, Failure, Retry, failure_of, with_failure
 
 MILLISECOND: Final = 1_000_000
 ID_BITS: Final = 56
@@ -104,6 +108,8 @@ class Coordinator:
         self._turns = PartitionTurns()
         self.keep_ms: dict[bool, int] = {}
         """How long transactions are remembered, by whether they have a name, unless by default."""
+        self.has_late_try: Callable[[Call], bool] = lambda _: False
+        """Whether a try of a call has timed out in this process, and still matters."""
 
     def new(self, name: str, *, planned: bool = False, keep: float | None = None) -> Ledger:
         """Return the records of a new transaction, which the store does not have yet.
@@ -308,9 +314,10 @@ class Coordinator:
     async def refuse(self, ledger: Ledger, cause: BaseException) -> None:
         """Decide that an open transaction is undone."""
         undoing = replace(ledger.transaction, phase=Phase.UNDOING)
-        urls = (target for part in ledger.parts.values() for target in part.targets)
+        urls = [target for part in ledger.parts.values() for target in part.targets]
         ledger.summarize(error=described(cause, *urls))
         if ledger.begun and undoing.planned:
+            ledger.summarize(traceback=traceback_of(cause, *urls))
             with suppress(TransactionLost):
                 await self._stubbornly(partial(ledger.write, undoing))
         # Any other process that finds it open undoes it as well.
@@ -387,6 +394,32 @@ class Coordinator:
         ledger.leave()
         logger.error("transaction %s needs manual resolution: %s", ledger.shown, parked.parked)
 
+    async def postpone(self, ledger: Ledger, due_ms: int) -> None:
+        """Give up a transaction until its next try is due. Raises TransactionLost."""
+        waiting = replace(ledger.transaction, owner=f"{POSTPONED}{due_ms}")
+        await self._stubbornly(partial(ledger.write, waiting))
+        ledger.leave()
+
+    async def note_retry(self, ledger: Ledger, call: Call, failure: Failure, retry: Retry) -> bool:
+        """Note a part's failed try, and when the next is due. Return False if there is none."""
+        is_end = call.operation is not Operation.ACT
+        failures = ledger.parts[call.part].tries_so_far(is_end=is_end).failures + 1
+        pause = retry.pause_after(failure, failures, self._randomness)
+        if pause is None:
+            return False
+        retrying = Retrying(is_end, failures, await self._now_ms() + math.ceil(pause * 1000))
+        ledger.note(call.part, with_failure(ledger.parts[call.part], failure, retrying))
+        return True
+
+    async def seconds_until(self, due_ms: int) -> float:
+        """Return how long it is until a time of the store's clock; 0 if that has come."""
+        return max(due_ms - await self._now_ms(), 0) / 1000 if due_ms else 0.0
+
+    async def _now_ms(self) -> int:
+        with suppress(QuorateError):  # its outage is no reason to stop trying
+            return (await store_time(self._store)).now_ms
+        return self._clock.wall() // MILLISECOND
+
     async def owned(self, ledger: Ledger, transaction: Transaction) -> Transaction:
         """Return the transaction with this process as its owner."""
         ledger.owner = await self._owner.presence()
@@ -424,6 +457,10 @@ class Coordinator:
                 remedy = "Fix the cause and `retry`, or finish the part manually and `skip` it"
                 await self.park(ledger, f"{reason[:800]}. {remedy}")
                 return
+            tries = (ledger.parts[duty.part].tries_so_far(is_end=True) for duty in group)
+            if due_ms := min((each.due_ms for each in tries if each.failures), default=0):
+                await self.postpone(ledger, due_ms)
+                return
             if place < len(groups) and ledger.begun:
                 await self._stubbornly(ledger.flush)
         if ledger.begun:
@@ -437,6 +474,8 @@ class Coordinator:
             for duty in sequence:
                 if reason := await self._end(ledger, duty):
                     return reason  # the later messages would wait for this one
+                if ledger.parts[duty.part].state is not PartState.ENDED:
+                    break  # it is postponed
             return ""
 
         async def end_in_turn(sequence: list[Duty]) -> str:
@@ -563,7 +602,7 @@ class Coordinator:
                 ledger.note(number, ledger.checked(replace(part, result=encoded)))
 
     async def _end(self, ledger: Ledger, duty: Duty) -> str:
-        """Commit or undo one part. Return why it is impossible, or an empty text."""
+        """Commit or undo one part, unless it is postponed. Return why that is impossible, if so."""
         number, undo = duty
         action = ledger.actions.get(number)
         if action is not None:
@@ -575,29 +614,57 @@ class Coordinator:
             return ""
         unrecorded = action.unrecorded if action is not None and not part.result else ()
         call = Call(ledger.id, number, Operation.UNDO if undo else Operation.CONFIRM)
-        pauses = COMPLETION_RETRY.pauses(self._randomness)
+        return await self._try_to_end(ledger, call, unrecorded)
+
+    async def _try_to_end(self, ledger: Ledger, call: Call, unrecorded: Sequence[object]) -> str:
+        number, part = call.part, ledger.parts[call.part]
         while True:
+            due_ms = ledger.parts[number].tries_so_far(is_end=True).due_ms
+            if pause := await self.seconds_until(due_ms):
+                if pause > POSTPONE_SECONDS and self._may_postpone(ledger, call):
+                    return ""
+                await asyncio.sleep(pause)
             try:
                 await self._enders[part.kind](call, part, *unrecorded)
             except Exception as error:
                 if self._has_given_up:  # it may have raised this because it was cancelled
                     raise asyncio.CancelledError from error
-                target = (part.undo if undo else part.confirm) or part.action
-                reason = f"part {number} ({target}): {described(error, *part.targets)}"
-                reason = redacted(reason, *part.targets)
-                pause = None if isinstance(error, NON_RETRYABLE) else next(pauses, None)
-                if pause is None:
-                    ledger.note(number, replace(part, error=reason))
+                if reason := await self._note_failed_end(ledger, call, error):
                     return reason
-                logger.warning(
-                    "transaction %s: the %s failed and will be retried: %s",
-                    *(ledger.shown, call.operation, reason),
-                )
-                await self._show_failure(ledger, number, reason)
-                await asyncio.sleep(pause_after(error, pause))
             else:
-                ledger.note(number, replace(part, state=PartState.ENDED))
+                ledger.note(number, replace(part, state=PartState.ENDED, retrying=None))
                 return ""
+
+    def _may_postpone(self, ledger: Ledger, call: Call) -> bool:
+        """Return whether another worker could go on later as well as this one."""
+        # The turns of batches, late results and running threads are known only in this process.
+        is_tied = any(map(is_batch, ledger.parts.values())) or any(
+            action.is_running or (action.unrecorded and not ledger.parts[number].result)
+            for number, action in ledger.actions.items()
+        )
+        is_free = not (is_tied or holds_locks(ledger) or self.has_late_try(call))
+        return ledger.may_postpone and is_free
+
+    async def _note_failed_end(self, ledger: Ledger, call: Call, error: Exception) -> str:
+        """Record a failed try to end a part. Return why there is no other, or an empty text."""
+        part = ledger.parts[call.part]
+        target = (part.undo if call.operation is Operation.UNDO else part.confirm) or part.action
+        failure = failure_of(error, COMPLETION_RETRY, *part.targets)
+        reason = redacted(f"part {call.part} ({target}): {failure.text}", *part.targets)
+        # A service's refusal is final for an action, but an end has to succeed some time.
+        is_final = isinstance(error, NON_RETRYABLE) or failure.is_invalid_request
+        failure = replace(failure, text=reason, cause=Cause.PERMANENT if is_final else Cause.ERROR)
+        if not await self.note_retry(ledger, call, failure, COMPLETION_RETRY):
+            ledger.note(call.part, with_failure(part, failure))
+            return reason
+        logger.warning(
+            "transaction %s: the %s failed and will be retried: %s",
+            *(ledger.shown, call.operation, reason),
+        )
+        if ledger.begun and not ledger.is_over:
+            with suppress(QuorateError):  # a later write reports it
+                await ledger.write(ledger.transaction)
+        return ""
 
     async def _show_failure(self, ledger: Ledger, number: int, reason: str) -> None:
         """Let operators see why a part is still tried."""

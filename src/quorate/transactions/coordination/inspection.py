@@ -56,7 +56,7 @@ class Inspection:
         found = await self.find(transaction)
         if isinstance(found, Outcome):
             return info.finished_info(*found)
-        return info.unfinished_info(found.id, found.transaction, found.summary.error)
+        return info.unfinished_info(found.id, found.transaction, found.summary)
 
     async def parts(self, transaction: str) -> list[PartInfo]:
         """Return the parts of a transaction. Raises TransactionMissing."""

@@ -73,13 +73,18 @@ def decode(encoded: bytes) -> Any:
 
 def shown(encoded: bytes) -> str:
     """Describe a value without importing its classes. pydantic's secrets are hidden."""
+    return repr(as_plain_data(encoded))
+
+
+def as_plain_data(encoded: bytes) -> Any:
+    """Return what `shown` describes: each instance is a dict with the name of its class."""
 
     def described(_: int, data: memoryview) -> object:
         path, state = msgspec.msgpack.decode(data, ext_hook=described)
         name = str(path).rpartition(":")[2]
         return {name: "***" if name.startswith("Secret") else state}
 
-    return repr(msgspec.msgpack.decode(encoded.removeprefix(TYPED), ext_hook=described))
+    return msgspec.msgpack.decode(encoded.removeprefix(TYPED), ext_hook=described)
 
 
 def contains(value: Any, wanted: type) -> bool:

@@ -4,29 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from contextvars import copy_context
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
-from typing import Any, Final
+from typing import Final, NamedTuple
 
-import msgspec
-
-from quorate.errors import InvalidRequest, ServiceFailed, ServiceRefused, Unavailable
+from quorate.errors import InvalidRequest, Unavailable
 from quorate.ledger.action import Action
-from quorate.ledger.records import Part, PartKind
+from quorate.ledger.records import Part, PartKind, PlannedCall
 from quorate.ledger.redaction import is_url, redacted
-from quorate.runtime.concurrency.backoff import backoffs
 from quorate.runtime.concurrency.tasks import shielded
-from quorate.runtime.interpreter.callbacks import finished, refuse_unstarted
-from quorate.runtime.interpreter.renamed import renamed
-from quorate.runtime.interpreter.user_code import exits_as_errors
 from quorate.runtime.ports import Randomness
 from quorate.store.credentials import without_password
 from quorate.transactions.call import Call, Operation
-from quorate.transactions.steps import threads
+from quorate.transactions.encoding import values
 from quorate.transactions.steps.attempt import attempting, find_attempt
-from quorate.transactions.steps.django_threads import close_connections, own_thread
+from quorate.transactions.steps.execution import (
+    Executor,
+    Isolation,
+    Outcome,
+    call_function,
+    only_errors,
+)
 from quorate.transactions.steps.functions import (
     Function,
     arguments_for,
@@ -37,51 +36,27 @@ from quorate.transactions.steps.functions import (
     shown,
     wants_result,
 )
-from quorate.transactions.steps.outages import is_outage
-from quorate.transactions.steps.own_sessions import own_app_context, own_thread_sessions
+from quorate.transactions.steps.retries import (
+    ONCE,
+    Cause,
+    FailedTryError,
+    Failure,
+    Retry,
+    TryTimeoutError,
+    failure_of,
+)
 from quorate.transactions.steps.services import Services
 from quorate.transactions.steps.tracing import span
 
-
-class Retry(msgspec.Struct, frozen=True, kw_only=True):
-    """A retry policy: how many times a call is tried, and the backoff in seconds.
-
-    Each pause is about twice as long as the one before. Errors of the types in `never_for` are not
-    retried. A service's `Retry-After` extends a pause, up to five minutes.
-
-    As long as a call fails with a lost connection, a timeout, or an HTTP status such as 429 or 503,
-    it gets `tries_in_outage` attempts instead, if that is more.
-    """
-
-    tries: int = 1
-    pause: float = 0.1
-    longest_pause: float = 30.0
-    never_for: tuple[type[Exception], ...] = ()
-    tries_in_outage: int = 0
-
-    def __post_init__(self) -> None:
-        if self.tries < 1 or not 0 <= self.pause <= self.longest_pause:
-            raise InvalidRequest(
-                f"a call needs at least one attempt, and its pauses can't be negative: {self}"
-            )
-
-    @renamed(chance="randomness")
-    def pauses(self, randomness: Randomness) -> Iterator[float]:
-        """Yield the pause before each retry."""
-        retries = max(self.tries, self.tries_in_outage) - 1
-        for _, pause in zip(range(retries), backoffs(self.pause, self.longest_pause), strict=False):
-            # Callers that failed together don't come back together.
-            yield randomness.uniform(pause / 2, pause)
-
-
-NON_RETRYABLE: Final = (InvalidRequest, ServiceRefused)
-"""Errors that another try can't avoid."""
 COMPLETION_RETRY: Final = Retry(tries=17)
 """For calls that commit or undo a part. The pauses take from two to five minutes together."""
 LATE_SECONDS: Final = 5.0
 """How long a retry, and `close`, wait for the thread of a try that has timed out."""
 LATE_CALLS_MAX: Final = 1_000
-ONCE: Final = Retry()
+OVERLAP_MAX: Final = 2
+"""How many tries of one call may run at the same time, if their threads outlive the timeout."""
+CRASHES_MAX: Final = 4
+"""How many child processes one call may end. It runs alone in all but the first."""
 DEFAULT_RETRY: Final = Retry(tries=5, tries_in_outage=13)
 """For services and for the steps of plans, which have to recognize a retry.
 
@@ -89,11 +64,12 @@ The pauses take about a second together. In an outage they take from 70 to 140 s
 service can restart meanwhile."""
 CHECK_SECONDS: Final = 5.0
 """How often a step that waits for its next try looks whether that is still wanted."""
+POSTPONE_SECONDS: Final = 0.5
+"""For a longer pause, a worker gives up the transaction and its slot."""
 
 
-def pause_after(error: Exception, pause: float) -> float:
-    """Return the pause before the next try, which a service may have asked to be longer."""
-    return max(pause, error.retry_after or 0.0) if isinstance(error, ServiceFailed) else pause
+class CrashingCallError(InvalidRequest):
+    """A function ends every process that runs it."""
 
 
 def current_call() -> Call:
@@ -139,11 +115,81 @@ def check_timeout(seconds: float | None) -> None:
         raise InvalidRequest(f"the timeout must be a positive number of seconds, not {seconds}")
 
 
+def retry_of(plan: PlannedCall) -> Retry:
+    """Return the policy of a planned step. Raises InvalidRequest."""
+    return Retry(
+        tries=plan.tries,
+        pause=plan.pause,
+        longest_pause=plan.longest_pause,
+        never_for=tuple(map(error_at, plan.never_for)),
+        tries_in_outage=plan.tries_in_outage,
+        only_for=tuple(map(error_at, plan.only_for)),
+    )
+
+
+def planned_call(retry: Retry, timeout: float | None) -> PlannedCall:
+    """Return what the store keeps of a policy. Raises InvalidRequest."""
+    return PlannedCall(
+        timeout=timeout,
+        tries=retry.tries,
+        pause=retry.pause,
+        longest_pause=retry.longest_pause,
+        never_for=tuple(map(path_of, retry.never_for)),
+        tries_in_outage=retry.tries_in_outage,
+        only_for=tuple(map(path_of, retry.only_for)),
+    )
+
+
+class RecordedCall(NamedTuple):
+    """The `Job` for one of a part's functions."""
+
+    call: Call
+    part: Part
+
+    @property
+    def path(self) -> str:
+        """The function or the service that is called."""
+        if self.call.operation is Operation.ACT:
+            return self.part.action
+        return self.part.undo if self.call.operation is Operation.UNDO else self.part.confirm
+
+    @property
+    def keeps_result(self) -> bool:
+        """Whether the result is stored."""
+        return self.call.operation is Operation.ACT
+
+    @property
+    def is_async(self) -> bool:
+        """Whether a cancellation reaches the function."""
+        return not is_blocking(function_at(self.path))
+
+    def named_arguments(self, target: Function | str, *unrecorded: object) -> dict[str, object]:
+        """Return the action's result for an undo or a confirm that takes it."""
+        is_end = self.call.operation is not Operation.ACT and self.part.kind is PartKind.CALL
+        if isinstance(target, str) or not is_end or not wants_result(target):
+            return {}
+        return {"result": unrecorded[0] if unrecorded else result_of(self.part, target)}
+
+    async def run(self, action: Action) -> object:
+        """Call the function. Raises FailedTryError."""
+        plan = self.part.planned if self.call.operation is Operation.ACT else None
+        try:
+            with only_errors():
+                function = function_at(self.path)
+                given = arguments_for(function, self.part), self.named_arguments(function)
+                return await _run(function, *given, self.call, action)
+        except Exception as error:  # noqa: BLE001  users' functions raise what they like
+            retry = ONCE if plan is None else retry_of(plan)
+            raise FailedTryError(failure_of(error, retry, *self.part.targets)) from None
+
+
 class Caller:
     """Calls the functions and services of one client's transactions."""
 
     def __init__(self, services: Services, randomness: Randomness) -> None:
         self.services: Services = services
+        self.children: Executor | None = None
+        """If it is set, it runs the functions that records name."""
         self._randomness = randomness
         self._late: dict[str, Action] = {}
         """The calls with a try that has timed out, by their keys."""
@@ -163,59 +209,54 @@ class Caller:
 
         A function that is not async runs in a thread. `action` runs until that has ended.
         """
-        pauses, failures = retry.pauses(self._randomness), 0
+        failures = 0
         while True:
-            given = arguments()
             try:
-                return await self._try(target, given, {}, call, timeout, action)
+                return await self._try(target, arguments(), {}, call, timeout, action)
             except Exception as error:
-                pause, failures = next(pauses, None), failures + 1
-                if pause is None or isinstance(error, (*NON_RETRYABLE, *retry.never_for)):
+                if (failures := failures + 1) >= max(retry.tries, retry.tries_in_outage):
                     raise
-                if failures >= retry.tries and not is_outage(error):
+                pause = retry.pause_after(failure_of(error, retry), failures, self._randomness)
+                if pause is None:
                     raise
-                if isinstance(error, ServiceFailed) and error.retry_after is None:
-                    raise
-                await _pause(pause_after(error, pause), action)
+                await wait_for_retry(pause, action)
                 if action.is_stopped:
                     raise
 
-    async def act_as_planned(self, call: Call, part: Part, action: Action) -> object:
-        """Do what a planned part says, and return its result."""
-        plan = part.planned
-        assert plan is not None
-        retry = Retry(
-            tries=plan.tries,
-            pause=plan.pause,
-            longest_pause=plan.longest_pause,
-            never_for=tuple(map(error_at, plan.never_for)),
-            tries_in_outage=plan.tries_in_outage,
-        )
-        target = part.action if is_url(part.action) else function_at(part.action)
-        with _only_errors():
-            arguments = partial(arguments_for, target, part)  # a try may change them
-            return await self.act(target, arguments, call, plan.timeout, retry, action)
+    async def try_recorded(
+        self, call: Call, part: Part, action: Action, *unrecorded: object
+    ) -> object:
+        """Call one of a part's targets, once. `unrecorded` is a result that `part` lacks."""
+        job = RecordedCall(call, part)
+        target = job.path if is_url(job.path) else function_at(job.path)
+        timeout = part.planned.timeout if part.planned else part.timeout
+        if self.children is not None and not isinstance(target, str) and not unrecorded:
+            return await self._try_in_child(self.children, job, timeout, action)
+        with only_errors():
+            given = arguments_for(target, part), job.named_arguments(target, *unrecorded)
+            return await self._try(target, *given, call, timeout, action)
 
     async def end(self, call: Call, part: Part, *unrecorded: object) -> None:
         """Call what confirms or undoes a part, once. `unrecorded` is a result that `part` lacks."""
-        path = part.undo if call.operation is Operation.UNDO else part.confirm
-        target = path if is_url(path) else function_at(path)
-        named = {}
-        if not isinstance(target, str) and part.kind is PartKind.CALL and wants_result(target):
-            named["result"] = unrecorded[0] if unrecorded else result_of(part, target)
-        timeout = part.planned.timeout if part.planned else part.timeout
+        path = RecordedCall(call, part).path
+        blocks = not is_url(path) and is_blocking(function_at(path))
         # A try that has timed out may still run. The next one should not overlap with it.
         tries = self._late.get(call.key) or Action(keeps_result=True)
         await _wait_briefly(tries)
         if self._blocking.is_stopped:
             await asyncio.Event().wait()  # until the client cancels its tasks
         if not tries.unrecorded:
-            with _only_errors(), self._blocking.counted() if is_blocking(target) else nullcontext():
-                await self._try(target, arguments_for(target, part), named, call, timeout, tries)
+            with self._blocking.counted() if blocks else nullcontext():
+                await self.try_recorded(call, part, tries, *unrecorded)
         if part.order:
             await tries.wait()  # or it could take effect after the next message
         if not tries.is_running:
             self._late.pop(call.key, None)
+
+    def has_late_try(self, call: Call) -> bool:
+        """Return whether a try that has timed out still runs, or has succeeded since."""
+        late = self._late.get(call.key)
+        return late is not None and (late.is_running or bool(late.unrecorded))
 
     async def close(self) -> None:
         """Begin no further undo, confirm or message, and wait for those that run in threads.
@@ -239,6 +280,8 @@ class Caller:
         timeout: float | None,  # noqa: ASYNC109  of this try
         action: Action,
     ) -> object:
+        if timeout is not None:
+            await _wait_for_room(action, timeout, target)
         if isinstance(target, str):
             calling = self.services.post(target, arguments, call, action, has_timeout=bool(timeout))
         else:
@@ -252,23 +295,75 @@ class Caller:
             if not limit.expired():
                 raise
             self._note_late(call, action)
-            name = redacted(target, target) if isinstance(target, str) else shown(target)
-            raise TimeoutError(f"{name} took more than {timeout} seconds") from None
+            raise _timeout_error(target, timeout) from None
+
+    async def _try_in_child(
+        self,
+        children: Executor,
+        job: RecordedCall,
+        timeout: float | None,  # noqa: ASYNC109  of this try
+        action: Action,
+    ) -> object:
+        function, isolation = function_at(job.path), Isolation.SHARED
+        if timeout is not None:
+            await _wait_for_room(action, timeout, function)
+            isolation = Isolation.SHARED if job.is_async else Isolation.PREFERRED
+        last_crash = ""
+        for _ in range(CRASHES_MAX):
+            execution = await children.start(job, isolation)
+            try:
+                async with asyncio.timeout(timeout):
+                    outcome = await shielded(execution.outcome)
+            except TimeoutError:
+                execution.kill()
+                _follow_late(execution.outcome, action)
+                self._note_late(job.call, action)
+                raise _timeout_error(function, timeout) from None
+            except asyncio.CancelledError:
+                execution.cancel()
+                _follow_late(execution.outcome, action)
+                raise
+            if not isinstance(outcome, Failure):
+                return values.decode(outcome) if outcome else None
+            if outcome.cause is not Cause.CRASH:
+                raise FailedTryError(outcome)
+            last_crash = outcome.text
+            isolation = Isolation.REQUIRED  # another call in that process may be to blame
+        raise CrashingCallError(
+            f"{job.path} ends its process: {CRASHES_MAX} were lost while it ran, and it ran alone "
+            f"in all but the first. The last time, {last_crash}. Look for a crash or a lack of "
+            "memory"
+        )
 
 
-@contextmanager
-def _only_errors() -> Iterator[None]:
-    """Let whatever a function raises be a failure of its call, such as a panic of Rust."""
-    try:
-        with exits_as_errors():
-            yield
-    except (Exception, asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):
-        raise  # the last three are meant for the task or the program
-    except BaseException as error:
-        raise RuntimeError(f"the function raised {error!r}") from error
+def _timeout_error(target: Function | str, seconds: float | None) -> TimeoutError:
+    if isinstance(target, str):
+        return TimeoutError(f"{redacted(target, target)} took more than {seconds} seconds")
+    return TryTimeoutError(f"{shown(target)} took more than {seconds} seconds")
 
 
-async def _pause(seconds: float, action: Action) -> None:
+async def _wait_for_room(action: Action, seconds: float, target: Function | str) -> None:
+    """Keep tries that time out from piling up. Raises TimeoutError in place of another one."""
+    if action.late_tries >= OVERLAP_MAX:
+        await asyncio.sleep(seconds)
+    if action.late_tries >= OVERLAP_MAX:
+        raise _timeout_error(target, seconds)
+
+
+def _follow_late(outcome: asyncio.Future[Outcome], action: Action) -> None:
+    """Let an action run until a job has ended, and give it the result if there is one."""
+
+    def ended(_: object) -> None:
+        if isinstance(result := outcome.result(), bytes) and action.keeps_result:
+            with suppress(InvalidRequest):
+                action.unrecorded[:] = [values.decode(result) if result else None]
+        action.end()
+
+    action.begin()
+    outcome.add_done_callback(ended)
+
+
+async def wait_for_retry(seconds: float, action: Action) -> None:
     """Wait, unless the action is stopped. Raises TransactionLost if others have cancelled it."""
     while not action.is_stopped:
         await asyncio.sleep(min(seconds, CHECK_SECONDS))
@@ -291,61 +386,7 @@ async def _run(
     arguments: Sequence[object],
     named: dict[str, object],
     call: Call,
-    action: Action | None,
+    action: Action,
 ) -> object:
-    def blocking() -> object:
-        with own_thread_sessions(function), own_app_context():
-            return function(*arguments, **named)
-
     with entered(call), span(call, shown(function)):
-        if inspect.iscoroutinefunction(function):
-            result, error = function(*arguments, **named), None
-        else:
-            result, error = await _in_thread(blocking, action)
-        if isinstance(error, GeneratorExit | KeyboardInterrupt):  # no signal reaches a thread
-            raise RuntimeError(f"the function raised {error!r}") from error  # noqa: TRY004  no wrong type
-        if error is not None:
-            raise error
-        if not inspect.isawaitable(result):
-            refuse_unstarted(result, shown(function))
-            return result
-        with own_thread(action), own_app_context():
-            return await finished(result, shown(function))
-
-
-async def _in_thread(
-    function: Callable[[], object], action: Action | None
-) -> tuple[Any, BaseException | None]:
-    """Return a function's result and error. After a cancellation, `action` gets the result."""
-    loop, context = asyncio.get_running_loop(), copy_context()
-    answer: asyncio.Future[tuple[Any, BaseException | None]] = loop.create_future()
-
-    def job() -> Callable[[], None]:
-        result = error = None
-        try:
-            result = context.run(function)
-        except BaseException as raised:  # noqa: BLE001  the caller raises it
-            error = raised
-        close_connections()
-
-        def report() -> None:
-            with suppress(RuntimeError):  # the loop was closed
-                loop.call_soon_threadsafe(answer.set_result, (result, error))
-
-        return report
-
-    def ended_late(_: object) -> None:
-        assert action is not None
-        result, error = answer.result()
-        if error is None and action.keeps_result and not inspect.isawaitable(result):
-            action.unrecorded[:] = [result]
-        action.end()
-
-    threads.start(job)
-    try:
-        return await shielded(answer)
-    except asyncio.CancelledError:
-        if action is not None:
-            action.begin()
-            answer.add_done_callback(ended_late)
-        raise
+        return await call_function(function, partial(function, *arguments, **named), action)

@@ -21,6 +21,14 @@ def close_connections() -> None:
             sys.modules["django.db"].connections.close_all()
 
 
+def close_old_connections() -> None:
+    """Close this thread's connections as Django does after a request, by `CONN_MAX_AGE`."""
+    if "django.db" in sys.modules:
+        with suppress(Exception):  # Django may not be set up
+            sys.modules["django.db"].reset_queries()
+            sys.modules["django.db"].close_old_connections()
+
+
 @contextmanager
 def own_thread(action: Action | None = None) -> Iterator[None]:
     """Let the async ORM run this task's queries in a thread that starts when it is needed.

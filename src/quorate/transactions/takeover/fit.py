@@ -27,6 +27,7 @@ from quorate.transactions.info import Misfit
 from quorate.transactions.messages.messages import QUEUE
 from quorate.transactions.messages.topic_relay import TopicRelay
 from quorate.transactions.steps import functions
+from quorate.transactions.steps.caller import retry_of
 from quorate.transactions.steps.services import Services
 from quorate.transactions.takeover.search import page_limit
 
@@ -140,8 +141,8 @@ class Fit:
         if url := self._without_service(part, places):
             return f"there is no Service for {shown_url(url)}. Start a worker that has one"
         try:
-            for path in call.never_for if call is not None else ():
-                functions.error_at(path)
+            if call is not None:
+                retry_of(call)
             for encoded in filter(None, (part.arguments, part.result)):
                 values.decode(encoded)
             for place in places:

@@ -94,6 +94,7 @@ class Recovery:
         self._owner = owner
         self._fit = fit
         self._engines = context.engines
+        self._caller = context.caller
         self._branches = context.branches
         self._undoable = context.undoable
         self._coordinator = context.coordinator
@@ -128,6 +129,7 @@ class Recovery:
         try:
             await asyncio.gather(*tasks)
         finally:
+            search.close()
             tasks += [task for task, its in self._waiting.items() if its is search]
             for task in tasks:
                 task.cancel()
@@ -191,6 +193,9 @@ class Recovery:
                 if (ledger := await self._read_if_fit(found, search)) is not None:
                     await self._wait_to_take(ledger, held, search)
                     await self._finish(ledger, held)
+                    if due_ms := ledger.transaction.due_ms:
+                        seconds = await self._coordinator.seconds_until(due_ms)
+                        search.add_when_due(ledger.id, ledger.transaction, seconds)
             except TransactionLost:
                 search.add(found)  # the other process may only have parked it
             except (QuorateError, msgspec.DecodeError) as error:
@@ -252,7 +257,8 @@ class Recovery:
             await held.enter_async_context(self._quarantine.place_for(deaths))
             await held.take_slot(slot)
         functions = functions_left(ledger)
-        if not holds_locks(ledger) and any(is_blocking(function_at(each)) for each in functions):
+        has_threads = self._caller.children is None and not holds_locks(ledger)
+        if has_threads and any(is_blocking(function_at(each)) for each in functions):
             await held.enter_async_context(self._throttle.place())
         if deaths < suspects.ALONE_DEATHS and functions:
             await held.enter_async_context(self._quarantine.in_company())
@@ -263,6 +269,7 @@ class Recovery:
         is_alone = suspects.deaths_of(ledger) >= suspects.ALONE_DEATHS
         await self._take_over(ledger)
         self._owned[ledger] = None
+        ledger.may_postpone = True
         try:
             async with self._quarantine.alone(ledger) if is_alone else nullcontext():
                 await self._run(ledger, held)
@@ -286,11 +293,11 @@ class Recovery:
             ledger.release()
             raise
         aim = {Phase.OPEN: "run", Phase.UNDOING: "undone", Phase.COMMITTING: "completed"}
-        deaths = suspects.deaths_of(ledger)
+        deaths, is_orphan = suspects.deaths_of(ledger), record.owner and not record.due_ms
         logger.log(
-            logging.WARNING if record.owner else logging.INFO,
+            logging.WARNING if is_orphan else logging.INFO,
             "transaction %s is taken over%s: it is %s%s",
-            *(ledger.shown, f", since {PROCESS_ENDED}" if record.owner else "", aim[taken.phase]),
+            *(ledger.shown, f", since {PROCESS_ENDED}" if is_orphan else "", aim[taken.phase]),
             f", after {deaths} processes were lost while it ran" if deaths > 1 else "",
         )
 
@@ -304,9 +311,8 @@ class Recovery:
         ):
             logger.warning("%s", error)
         elif error is not None:
-            logger.warning(
-                "the plan %s has failed: %s", ledger.shown, ledger.summary.error or error
-            )
+            told = "\n".join(filter(None, (ledger.summary.error, ledger.summary.traceback)))
+            logger.warning("the plan %s has failed: %s", ledger.shown, told or error)
 
     async def _end(self, ledger: Ledger, held: _Held) -> None:
         if not holds_locks(ledger):

@@ -60,7 +60,7 @@ class Repairs:
                         other, replace(each, after=tuple(sorted({*each.after, *part.after})))
                     )
         else:
-            ledger.note(number, replace(part, state=PartState.ENDED))
+            ledger.note(number, replace(part, state=PartState.ENDED, retrying=None))
         lane = [Delete(lane_key(part.order, ledger.id, number))] if part.order else []
         await ledger.write(ledger.transaction, then=[*lane, wake(ledger.id, ledger.transaction)])
 
@@ -128,7 +128,8 @@ class Repairs:
         ledger.summarize(error=reason)
         # A plan's process notices it when a step has ended, and is the one that knows when that is.
         # A body may hang for ever, so a worker does not wait for it.
-        owner = ledger.transaction.owner if ledger.transaction.planned else ""
+        record = ledger.transaction
+        owner = record.owner if record.planned and not record.due_ms else ""
         await self._hand_over(ledger, Phase.UNDOING, owner)
         if not owner and not left(Phase.UNDOING, ledger):
             with suppress(TransactionLost):  # a worker was quicker

@@ -5,6 +5,7 @@ There is no index, so the records of all releases are found in the same way:
 - A plan that is queued, or a transaction that is handed over, is announced by its id.
 - A round reads the queued plans in the order of their ids, a page whenever the last one is used up.
 - When a process has ended, a survey reads the other records. The store sorts these to the front.
+- A survey also finds those that wait for a retry, and sets a timer for those that are due soon.
 
 Rounds and surveys are also repeated without a cause, the more seldom the more they have to read.
 """
@@ -25,6 +26,7 @@ import msgspec
 from quorate.errors import Compacted
 from quorate.ledger.records import Transaction, decode_transaction, transaction_key, woken_for
 from quorate.recipes.changes import read_key, read_range
+from quorate.store.clock import store_time
 from quorate.store.port import Store
 from quorate.store.transaction_keys import HOLD, OPEN, OWNERS, WAKE
 from quorate.store.types import (
@@ -103,6 +105,26 @@ class Search:
         self._is_reading = False
         self._before_page = 0
         """How many plans are given out before the next page is read."""
+        self._timers: dict[str, asyncio.TimerHandle] = {}
+        self._horizon = 2 * poll
+        """Within so many seconds there is another survey."""
+
+    def add_when_due(self, identifier: str, record: Transaction, seconds: float) -> None:
+        """Add a postponed transaction after some time, unless a survey will come before."""
+
+        def add() -> None:
+            del self._timers[identifier]
+            self.add(Found(identifier, record.goes_on, record.owner))
+
+        if (earlier := self._timers.pop(identifier, None)) is not None:
+            earlier.cancel()
+        if seconds <= self._horizon:
+            self._timers[identifier] = asyncio.get_running_loop().call_later(seconds, add)
+
+    def close(self) -> None:
+        """Stop the timers."""
+        while self._timers:
+            self._timers.popitem()[1].cancel()
 
     def add(self, found: Found) -> None:
         """Let a transaction wait for its turn in this worker."""
@@ -154,10 +176,14 @@ class Search:
         query = Range(OWNERS, prefix_end(OWNERS), content=Content.KEYS)
         owners, _ = await read_range(self._store, query)
         living = {item.key.removeprefix(OWNERS).decode() for item in owners}
-        for identifier, record in self._worth_a_look(sorted(items, key=lambda item: item.key)):
-            if record.owner not in living and not _is_queued(record):
-                self.add(Found(identifier, record.goes_on, record.owner))
         self._survey.records = len(items) + count // SORTED_PER_READ
+        self._horizon = 2 * max(self._poll, self._survey.records / IDLE_RATE)
+        for identifier, record in self._worth_a_look(sorted(items, key=lambda item: item.key)):
+            if record.due_ms:
+                now_ms = (await store_time(self._store)).now_ms
+                self.add_when_due(identifier, record, (record.due_ms - now_ms) / 1000)
+            elif record.owner not in living and not _is_queued(record):
+                self.add(Found(identifier, record.goes_on, record.owner))
         self._survey.ended()
 
     def pass_over(self, identifier: str, revision: int) -> float | None:

@@ -45,6 +45,7 @@ def count_death(ledger: Ledger) -> str:
     earlier = set(before.parts if before.phase is record.phase else ())
     again = tuple(number for number in running if number in earlier)
     has_died = bool(running and record.owner) and record.owner != before.stopped
+    has_died &= not record.due_ms
     deaths = (before.deaths if again else 0) + has_died
     if deaths or before.deaths:
         parts = again or tuple(running)

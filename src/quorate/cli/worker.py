@@ -1,0 +1,191 @@
+"""Run a worker: background tasks, schedules, queued plans and the recovery of transactions."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import os
+import sys
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from quorate.cli.connection import with_client
+from quorate.cli.options import add_cluster, add_timeout, new_parser
+from quorate.cli.worker_program import Program, load_program, log_to_stderr
+from quorate.client.async_client import AsyncClient
+from quorate.errors import InvalidRequest
+from quorate.platforms.processes import cpu_count
+from quorate.runtime.concurrency.tasks import ended, wait_for_one
+from quorate.tasks.queue import supports_tasks
+from quorate.tasks.worker.worker import GRACE_SECONDS, declared_queues
+from quorate.transactions.enlisting.engines import is_django_configured
+from quorate.transactions.steps.processes import ProcessPool
+from quorate.transactions.takeover.recovery import AT_ONCE
+
+AT_ONCE_IN_DJANGO: Final = 20
+LEVELS: Final = ("debug", "info", "warning", "error")
+
+logger: logging.Logger = logging.getLogger("quorate.worker")
+
+
+def build_parser() -> argparse.ArgumentParser:
+    """Return the parser of this command."""
+    parser = new_parser(
+        "worker",
+        f"{__doc__}\n\nYour functions run in child processes. SIGTERM or Ctrl-C lets running tasks "
+        "finish;\na second one ends them, and hands them to other workers.",
+        example="quorate worker shop.tasks --queues mail,default --concurrency 8",
+    )
+    add_program(parser)
+    parser.add_argument(
+        "--queues",
+        type=lambda text: [each.strip() for each in text.split(",") if each.strip()],
+        default=[],
+        metavar="A,B",
+        help="the queues to serve (default: `default`, and those of the modules' tasks)",
+    )
+    parser.add_argument(
+        "--concurrency",
+        type=int,
+        metavar="N",
+        help="run up to N tasks at a time (default: the number of CPUs)",
+    )
+    parser.add_argument(
+        "--tasks-per-process",
+        type=int,
+        default=0,
+        metavar="N",
+        help="replace a child process after N tasks, for code that leaks memory",
+    )
+    parser.add_argument(
+        "--grace",
+        type=float,
+        default=GRACE_SECONDS,
+        metavar="SECONDS",
+        help="how long running tasks may take when the worker stops (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--outbox",
+        action="append",
+        default=[],
+        metavar="URL",
+        help="a database in whose transactions tasks are started, unless it is the store's own, "
+        "Django's, or that of a SQLAlchemy engine in the modules; can be repeated",
+    )
+    parser.add_argument(
+        "--only-tasks", action="store_true", help="leave plans and transactions to other workers"
+    )
+    parser.add_argument(
+        "--log-level", choices=LEVELS, default="info", help="`info` logs each task (default)"
+    )
+    add_cluster(parser)
+    add_timeout(parser)
+    return parser
+
+
+def add_program(parser: argparse.ArgumentParser) -> None:
+    """Add the options that say which code a worker runs, and where."""
+    parser.add_argument(
+        "module", nargs="*", help="a module to import first, with your functions and engines"
+    )
+    parser.add_argument(
+        "--at-once",
+        type=int,
+        metavar="N",
+        help=f"run up to N plans and finish up to N other transactions concurrently ({AT_ONCE}, "
+        f"or {AT_ONCE_IN_DJANGO} with Django, where each step needs a database connection)",
+    )
+    parser.add_argument(
+        "--processes",
+        type=int,
+        metavar="N",
+        help="share N child processes, with a thread for each blocking call; 0 runs everything in "
+        "the worker itself (default: one for each running task, and one for each CPU for plans)",
+    )
+
+
+def run(arguments: list[str]) -> int:
+    """Run a worker until it is stopped."""
+    parsed = build_parser().parse_args(arguments)
+    concurrency = cpu_count() if parsed.concurrency is None else parsed.concurrency
+    if concurrency < 1 or parsed.tasks_per_process < 0:
+        raise InvalidRequest("--concurrency and --tasks-per-process must be at least 1")
+    program = load_program(parsed.module)
+    parsed.url = parsed.url or program.url
+    log_to_stderr(getattr(logging, parsed.log_level.upper()))
+
+    async def run_tasks(client: AsyncClient) -> None:
+        queues = parsed.queues or list(dict.fromkeys((*declared_queues(), *program.queues)))
+        for database in (*program.outboxes, *parsed.outbox):
+            client.tasks.add_outbox(database)
+        for queue, limits in program.limits.items():
+            if queue in queues:
+                await client.tasks.limit(queue, **limits)
+        async with _children(parsed, concurrency, parsed.tasks_per_process) as pool:
+            if pool is not None:
+                client.tasks.use_executor(pool)
+            logger.info("running up to %d tasks at a time from %s", concurrency, ", ".join(queues))
+            await client.tasks.work(*queues, concurrency=concurrency, grace=parsed.grace)
+
+    async def body(client: AsyncClient) -> int:
+        duties = [] if parsed.only_tasks else [run_transactions(client, parsed, program)]
+        if supports_tasks(client.store) or parsed.queues or parsed.only_tasks:
+            duties.append(run_tasks(client))
+        await _run_all([asyncio.create_task(each) for each in duties])
+        return 0
+
+    return with_client(parsed, body)
+
+
+async def run_transactions(
+    client: AsyncClient, parsed: argparse.Namespace, program: Program
+) -> None:
+    """Run plans and recover transactions, until this is cancelled."""
+    usual = AT_ONCE_IN_DJANGO if is_django_configured() else AT_ONCE
+    at_once = usual if parsed.at_once is None else parsed.at_once
+    for each in program.resources:
+        client.transactions.add(each)
+    async with _children(parsed, min(cpu_count(), at_once)) as pool:
+        if pool is not None:
+            client.transactions.use_executor(pool)
+        logger.info("the worker runs, for %s", client.url)
+        try:
+            await client.transactions.work(at_once=at_once)
+        finally:
+            await client.transactions.close()  # it waits for the steps in the children
+
+
+async def _run_all(duties: Sequence[asyncio.Task[None]]) -> None:
+    """Wait until a duty fails or a signal comes, and stop all. Each further signal hurries them."""
+    with suppress(asyncio.CancelledError):
+        await wait_for_one(None, *duties)
+    logger.info("the worker stops")
+    while not all(each.done() for each in duties):
+        for each in duties:
+            each.cancel()
+        with suppress(asyncio.CancelledError):
+            for each in duties:
+                await ended(each)
+    for error in filter(None, [each.exception() for each in duties if not each.cancelled()]):
+        raise error
+
+
+@asynccontextmanager
+async def _children(
+    parsed: argparse.Namespace, size: int, jobs_per_process: int = 0
+) -> AsyncIterator[ProcessPool | None]:
+    """Provide a pool of child processes, or None if the functions run in this process."""
+    size = size if parsed.processes is None else parsed.processes
+    if size < 1 or sys.platform == "win32":
+        yield None
+        return
+    # So that `Client()` in a function reaches the worker's store.
+    environment = {**os.environ, **({"QUORATE_URL": parsed.url} if parsed.url else {})}
+    command = [sys.executable, "-m", "quorate.cli.worker_child", *parsed.module]
+    pool = ProcessPool(command, environment, size, jobs_per_process)
+    try:
+        yield pool
+    finally:
+        await pool.close()

@@ -1,0 +1,1 @@
+"""The outbox: a task is a row in the application's transaction, until a worker moves it."""

@@ -1,0 +1,232 @@
+"""How a worker reaches the databases that have an outbox."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import nullcontext, suppress
+from queue import SimpleQueue
+from typing import Any, Protocol
+
+from quorate.errors import ConfigurationError, InvalidRequest
+from quorate.sql.client.database import Database
+from quorate.store.credentials import without_password
+from quorate.store.port import Store
+from quorate.tasks.outbox.table import dialect_of, execute
+from quorate.transactions.enlisting.engines import is_django_configured
+
+
+class Source(Protocol):
+    """A database that may have an outbox."""
+
+    @property
+    def name(self) -> str:
+        """Its address, without a password. Workers with the same one take turns."""
+
+    @property
+    def dialect(self) -> str:
+        """A key of `DIALECTS`."""
+
+    async def run(self, *statements: str) -> Sequence[Any]:
+        """Run and commit statements, and return the rows of the last. Raises drivers' errors."""
+
+    async def close(self) -> None:
+        """Close its connection. The next `run` opens another."""
+
+
+class BlockingSource:
+    """A database with a blocking driver, whose connection has a thread of its own."""
+
+    def __init__(
+        self,
+        name: str,
+        dialect: str,
+        run: Callable[[Sequence[str]], Sequence[Any]],
+        disconnect: Callable[[], object] = lambda: None,
+    ) -> None:
+        self.name = name
+        self.dialect = dialect
+        self.run_here = run
+        """Does the same as `run`, in the caller's thread."""
+        self._disconnect = disconnect
+        self._inbox: SimpleQueue[tuple[Sequence[str], Future[Sequence[Any]]] | None] | None = None
+
+    async def run(self, *statements: str) -> Sequence[Any]:
+        """Run and commit statements, and return the rows of the last. Raises drivers' errors."""
+        if self._inbox is None:
+            self._inbox = SimpleQueue()
+            # A database that hangs must not keep the process from ending.
+            threading.Thread(
+                None, self._serve, "quorate-outbox", (self._inbox,), daemon=True
+            ).start()
+        rows: Future[Sequence[Any]] = Future()
+        self._inbox.put((statements, rows))
+        return await asyncio.wrap_future(rows)
+
+    async def close(self) -> None:
+        """Close its connection. The next `run` opens another."""
+        inbox, self._inbox = self._inbox, None
+        if inbox is not None:
+            inbox.put(None)
+
+    def _serve(self, inbox: SimpleQueue[Any]) -> None:
+        for statements, rows in iter(inbox.get, None):
+            if rows.set_running_or_notify_cancel():
+                try:
+                    rows.set_result(self.run_here(statements))
+                except Exception as error:  # noqa: BLE001  the caller raises it
+                    rows.set_exception(error)
+        with suppress(Exception):  # it may be broken
+            self._disconnect()
+
+
+class _AsyncEngineSource:
+    """An async engine of SQLAlchemy."""
+
+    def __init__(self, engine: Any) -> None:
+        self.name = _name_of(engine.url)
+        self.dialect = dialect_of(engine)
+        self._engine = engine
+
+    async def run(self, *statements: str) -> Sequence[Any]:
+        async with self._engine.begin() as connection:
+            rows: Sequence[Any] = await connection.run_sync(_run_all, statements)
+            return rows
+
+    async def close(self) -> None:
+        """The pool belongs to the program."""
+
+
+class _OwnSource:
+    """One of the cluster's databases."""
+
+    dialect = "sqlite"
+
+    def __init__(self, database: Database) -> None:
+        self.name = f"the database {database.name}"
+        self._database = database
+
+    async def run(self, *statements: str) -> Sequence[Any]:
+        return list([await self._database.execute(each) for each in statements][-1])
+
+    async def close(self) -> None:
+        """Its connections belong to the client."""
+
+
+class _LibpqSource:
+    """A PostgreSQL, by the parameters of libpq."""
+
+    dialect = "postgresql"
+
+    def __init__(self, parameters: Mapping[str, str]) -> None:
+        given = (parameters.get(name, "") for name in ("host", "port", "dbname"))
+        self.name = _address("postgresql", *given)
+        self._parameters: dict[str, Any] = {**parameters, "target_session_attrs": "read-write"}
+        self._connection: Any = None
+        self._in_use = asyncio.Lock()
+
+    async def run(self, *statements: str) -> Sequence[Any]:
+        import psycopg
+
+        async with self._in_use:
+            if self._connection is None:
+                # Prepared statements would be state in a pooler's session.
+                self._connection = await psycopg.AsyncConnection.connect(
+                    **self._parameters, autocommit=True, prepare_threshold=None
+                )
+            cursor = await self._connection.execute("; ".join(statements))
+            return list(await cursor.fetchall()) if cursor.description else []
+
+    async def close(self) -> None:
+        async with self._in_use:  # the relays of all queues share it
+            connection, self._connection = self._connection, None
+            if connection is not None:
+                await connection.close()
+
+
+def sources_of_store(store: Store) -> list[Source]:
+    """Return the database that has the store itself, if it is a PostgreSQL."""
+    parameters = getattr(store, "libpq_parameters", None)
+    return [] if parameters is None else [_LibpqSource(parameters)]
+
+
+def source_of(database: Any) -> Source:
+    """Return the source for an engine, a URL, a Django alias or a `Database`.
+
+    Raises InvalidRequest and ConfigurationError.
+    """
+    database = getattr(database, "_wrapped", database)  # of the blocking client
+    if isinstance(database, Database):
+        return _OwnSource(database)
+    if isinstance(database, str):
+        return _of_url(database) if "://" in database else of_django(database)
+    if hasattr(database, "sync_engine"):
+        return _AsyncEngineSource(database)
+    if not hasattr(database, "raw_connection"):
+        raise InvalidRequest(
+            "expected a SQLAlchemy engine, a URL, a Django database alias or client.database(...), "
+            f"not a {type(database).__name__}"
+        )
+    return _of_engine(database)
+
+
+def of_django(alias: str) -> BlockingSource:
+    """Return the source for a database of Django. Raises InvalidRequest."""
+    if not is_django_configured():
+        raise InvalidRequest(f"{alias!r} is no URL, and Django's settings are not loaded")
+    from django.db import connections
+
+    if alias not in connections:
+        raise InvalidRequest(f"Django has no database {alias!r}")
+    dialect, settings = dialect_of(connections[alias]), connections[alias].settings_dict
+    name = _address(dialect, *(str(settings[each] or "") for each in ("HOST", "PORT", "NAME")))
+
+    def run(statements: Sequence[str]) -> Sequence[Any]:
+        from django.db import reset_queries, transaction
+
+        if not connections[alias].in_atomic_block:  # a test may be counting queries
+            reset_queries()
+        with transaction.atomic(alias) if len(statements) > 1 else nullcontext():
+            return _run_all(connections[alias], statements)
+
+    return BlockingSource(name, dialect, run, lambda: connections[alias].close())  # noqa: PLW0108  that of the thread
+
+
+def _of_url(url: str) -> Source:
+    try:
+        if url.startswith(("postgresql://", "postgres://")):
+            from quorate.engines.postgresql.address import Address
+
+            return _LibpqSource(Address(url).libpq_parameters())
+        from sqlalchemy import create_engine
+        from sqlalchemy.exc import ArgumentError
+
+        with suppress(ArgumentError):
+            engine = create_engine(url)
+            return _of_engine(engine, engine.dispose)
+    except ImportError as error:
+        raise ConfigurationError(f"{without_password(url)} needs a package: {error}") from error
+    raise ConfigurationError(f"{without_password(url)} is no URL of PostgreSQL or of SQLAlchemy")
+
+
+def _of_engine(engine: Any, disconnect: Callable[[], object] = lambda: None) -> BlockingSource:
+    def run(statements: Sequence[str]) -> Sequence[Any]:
+        with engine.begin() as connection:
+            return _run_all(connection, statements)
+
+    return BlockingSource(_name_of(engine.url), dialect_of(engine), run, disconnect)
+
+
+def _run_all(connection: object, statements: Sequence[str]) -> Sequence[Any]:
+    return [execute(connection, each) for each in statements][-1]
+
+
+def _name_of(url: Any) -> str:
+    host = url.host or url.query.get("host") or ""
+    return _address(url.get_backend_name(), host, str(url.port or ""), url.database or "")
+
+
+def _address(scheme: str, host: str, port: str, database: str) -> str:
+    return without_password(f"{scheme}://{host}{':' * bool(port)}{port}/{database}")

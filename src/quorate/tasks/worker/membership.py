@@ -1,0 +1,77 @@
+"""A worker's key in a queue, and the conditions under which it may start that queue's tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from quorate.errors import InvalidRequest, PermissionDenied, QuorateError, Unauthenticated
+from quorate.recipes.context import ClaimContext
+from quorate.recipes.standby import Standby
+from quorate.store.compare import mod_revision, version
+from quorate.store.ownership import OWNERSHIP
+from quorate.store.types import Compare
+from quorate.tasks.inspection import ownership_of
+from quorate.tasks.queue import TaskQueue
+
+TTL_SECONDS: Final = 10.0
+"""How long after a worker's death its tasks run again."""
+STORE_PAUSE_SECONDS: Final = 1.0
+FATAL: Final = (InvalidRequest, PermissionDenied, Unauthenticated)
+"""Errors that end a worker: waiting would not help."""
+
+Result = TypeVar("Result")
+logger: logging.Logger = logging.getLogger("quorate.worker")
+
+
+async def outlast(work: Callable[[], Awaitable[Result]]) -> Result:
+    """Try something until the store has answered. Raises the errors in `FATAL`."""
+    while True:
+        try:
+            return await work()
+        except FATAL:
+            raise
+        except QuorateError as error:
+            logger.warning("a request to the store has failed, and will be repeated: %s", error)
+            await asyncio.sleep(STORE_PAUSE_SECONDS)
+
+
+class Membership:
+    """One worker in one queue."""
+
+    def __init__(self, context: ClaimContext, queue: TaskQueue) -> None:
+        self.queue = queue
+        self.line = Standby(context, queue.keys.workers, TTL_SECONDS)
+        """Its key there shows that the worker lives. The first one is the queue's keeper."""
+        self.host = context.client.decode()
+        self.name = ""
+        self.guard: list[Compare] = []
+        """Fails a commit if the worker's key is gone, or if the store has become a copy."""
+        self.is_held = True
+        """Whether the queue has work of the store's original, which must not run twice."""
+        self._ownership_revision: int | None = None
+        self._refreshing = asyncio.Lock()
+
+    async def refresh(self) -> None:
+        """Write the worker's key if it may be gone, and read the ownership. Raises StoreSealed."""
+        async with self._refreshing:
+            ownership, revision = await ownership_of(self.queue.store)
+            if refusal := ownership.refusal(writes=True):
+                raise refusal
+            key = (await self.line.join()).key
+            is_new = not self.name or revision != self._ownership_revision
+            if is_new or self.is_held:
+                self.is_held = await self.queue.is_inherited(ownership, revision or 0)
+            if is_new and self.is_held:
+                logger.warning(
+                    "the queue %s is paused, since %s. To run its tasks and schedules in this copy "
+                    "too, use `quorate task resume %s`",
+                    *(self.queue.name, ownership.as_copy, self.queue.name),
+                )
+            self.name = key.removeprefix(self.queue.keys.workers).decode()
+            self._ownership_revision = revision
+            self.guard = [version(key) > 0]
+            if revision is not None:
+                self.guard.append(mod_revision(OWNERSHIP) == revision)

@@ -1,0 +1,294 @@
+"""Runs the tasks of some queues, each in a slot that it holds only while its code runs."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Coroutine, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from quorate.ledger.task_records import Progress, StoredCall, TaskState
+from quorate.recipes.changes import read_key, wait_for_change
+from quorate.recipes.context import ClaimContext
+from quorate.runtime.concurrency.stopping import stopping_after
+from quorate.runtime.concurrency.tasks import TaskScope, ended, resolve, shielded
+from quorate.runtime.ports import Randomness
+from quorate.store.ownership import need_same_server
+from quorate.tasks import transitions
+from quorate.tasks.calling import TaskJob
+from quorate.tasks.definition import DEFAULT_QUEUE, declarations
+from quorate.tasks.outbox.relay import Relay
+from quorate.tasks.outbox.sources import Source, sources_of_store
+from quorate.tasks.queue import Entry, TaskQueue
+from quorate.tasks.schedules import Schedules
+from quorate.tasks.timing import TaskNumbers, now_ms
+from quorate.tasks.worker import keeper
+from quorate.tasks.worker.feed import Claimed, Feed, is_same_try
+from quorate.tasks.worker.membership import Membership, outlast
+from quorate.transactions.current import enter
+from quorate.transactions.steps.execution import STOPPED, Execution, Executor, Outcome
+from quorate.transactions.steps.retries import Cause, Failure
+
+GRACE_SECONDS: Final = 25.0
+"""Kubernetes waits 30 seconds before it kills a process."""
+RELEASE_SECONDS: Final = 3.0
+"""How long a stopping worker has to hand back the tasks that it has killed."""
+
+logger: logging.Logger = logging.getLogger("quorate.worker")
+
+
+def declared_queues() -> list[str]:
+    """Return the default queue, and those of the tasks that the program has imported."""
+    return list(dict.fromkeys((DEFAULT_QUEUE, *(each.queue for each in declarations.values()))))
+
+
+@dataclass(eq=False)
+class _Slot:
+    """A task that this worker has claimed."""
+
+    feed: Feed
+    entry: Entry
+    execution: Execution | None = None
+    verdict: Failure | None = None
+    """Why the worker has ended the try."""
+
+    def end(self, verdict: Failure) -> None:
+        self.verdict = self.verdict or verdict
+        if self.execution is not None:
+            self.execution.kill()
+
+
+class Worker:
+    """Runs up to `concurrency` tasks at a time."""
+
+    def __init__(
+        self,
+        context: ClaimContext,
+        randomness: Randomness,
+        numbers: TaskNumbers,
+        executor: Executor,
+        concurrency: int,
+    ) -> None:
+        self._context = context
+        self._store = context.store
+        self._randomness = randomness
+        self._numbers = numbers
+        self._executor = executor
+        self._free = concurrency
+        self._feeds: deque[Feed] = deque()
+        self._slots: dict[_Slot, None] = {}
+        self._tries: dict[asyncio.Task[None], None] = {}
+        """Each claims a task, runs it, and records its outcome."""
+        loop = asyncio.get_running_loop()
+        self._stopping: asyncio.Future[BaseException | None] = loop.create_future()
+        self._stopped: asyncio.Future[None] = loop.create_future()
+        self._scope = TaskScope(lambda _, error: resolve(self._stopping, error))
+
+    async def run(self, queues: Sequence[str], outboxes: Sequence[Source], grace: float) -> None:
+        """Work until this is cancelled or `stop` is called. Raises the errors that end a worker."""
+        enter(None)  # tasks must not join a transaction around the caller
+        members = [
+            Membership(self._context, TaskQueue(self._store, name))
+            for name in dict.fromkeys(queues or declared_queues())
+        ]
+        sources = {each.name: each for each in (*sources_of_store(self._store), *outboxes)}
+        taking: list[asyncio.Task[None]] = []
+        try:
+            for member in members:
+                serving = self._serve(member, list(sources.values()), taking)
+                taking.append(self._scope.spawn(serving, name="task-queue"))
+            if (error := await shielded(self._stopping)) is not None:
+                raise error
+        finally:
+            resolve(self._stopping, None)
+            for each in taking:
+                each.cancel()
+            try:
+                await self._drain(grace)
+            finally:
+                await self._leave(members, list(sources.values()))
+
+    async def stop(self) -> None:
+        """Stop as if `run` were cancelled, and wait until it has returned."""
+        resolve(self._stopping, None)
+        await shielded(self._stopped)
+
+    async def _serve(
+        self, member: Membership, sources: list[Source], taking: list[asyncio.Task[None]]
+    ) -> None:
+        await outlast(partial(need_same_server, self._store))
+        await outlast(member.refresh)
+        declared = {
+            name: each.timetable.stored(each.start(), each.module)
+            for name, each in declarations.items()
+            if each.timetable is not None and each.queue == member.queue.name
+        }
+        await outlast(partial(Schedules(member.queue).declare, declared))
+        feed = Feed(self._context, member, self._randomness, self._fill_slots, self._has_room)
+        self._feeds.append(feed)
+        # These two also watch over the tasks that still run while the worker stops.
+        self._scope.spawn(self._follow_cancellations(feed), name="task-cancellations")
+        self._scope.spawn(self._follow_lease(feed), name="task-lease")
+        duties: list[Coroutine[Any, Any, None]] = [keeper.keep(member, self._numbers)]
+        duties += [Relay(member.queue, each).run(self._context, member) for each in sources]
+        taking += [self._scope.spawn(each, name="task-upkeep") for each in duties]
+        await feed.run()
+
+    def _has_room(self) -> bool:
+        return self._free > 0 and not self._stopping.done()
+
+    def _fill_slots(self) -> None:
+        """Claim a task for each free slot. The queues take turns."""
+        empty = 0
+        while self._has_room() and empty < len(self._feeds):
+            feed = self._feeds[0]
+            self._feeds.rotate(-1)
+            if (entry := feed.take()) is None:
+                empty += 1
+                continue
+            empty, self._free = 0, self._free - 1
+            trying = self._scope.spawn(self._try(feed, entry), name="task")
+            self._tries[trying] = None
+            trying.add_done_callback(self._tries.pop)
+
+    async def _try(self, feed: Feed, entry: Entry) -> None:
+        try:
+            if (claimed := await feed.claim(entry)) is None:
+                return
+            slot = _Slot(feed, claimed.entry)
+            self._slots[slot] = None
+            try:
+                outcome = await self._execute(slot, claimed)
+            finally:
+                del self._slots[slot]
+        finally:
+            self._free += 1
+            # Now, so that the next claim shares a request with the end of this task.
+            self._fill_slots()
+        await asyncio.sleep(0)
+        await outlast(partial(self._record, slot, claimed.call, outcome))
+
+    async def _execute(self, slot: _Slot, claimed: Claimed) -> Outcome:
+        (entry, call), keys = claimed, slot.feed.member.queue.keys
+        if slot.feed.cancelled_at > entry.revision:  # the news has overtaken the claim's answer
+            await outlast(partial(self._reread, slot))
+        if slot.entry.progress.is_cancelling:
+            return STOPPED
+        job = TaskJob.of(keys, entry.number, entry.progress, call)
+        execution = slot.execution = await self._executor.start(job)
+        if slot.verdict is not None:
+            execution.kill()
+        timer = None
+        if (seconds := call.policy.timeout) is not None:
+            text = f"TimeoutError: {call.function} took more than {seconds:g} seconds"
+            late = Failure(Cause.ERROR, text, error_class="builtins.TimeoutError")
+            timer = asyncio.get_running_loop().call_later(seconds, slot.end, late)
+        try:
+            outcome = await shielded(execution.outcome)
+        except asyncio.CancelledError:
+            execution.kill()
+            raise
+        finally:
+            if timer is not None:
+                timer.cancel()
+        # If it has succeeded all the same, it must not run again.
+        return outcome if isinstance(outcome, bytes) else slot.verdict or outcome
+
+    async def _record(self, slot: _Slot, call: StoredCall, outcome: Outcome) -> None:
+        queue, now = slot.feed.member.queue, await now_ms(self._store)
+        while True:
+            entry = slot.entry
+            new = transitions.after_try(entry.progress, call, outcome, now, self._randomness)
+            if await queue.move(entry, new):
+                _report(queue.keys.task_id(entry.number), call, new, outcome)
+                return
+            if not await self._reread(slot):
+                return
+
+    async def _reread(self, slot: _Slot) -> bool:
+        """Read a running task's record again. Return whether it is still this worker's."""
+        entry, keys = slot.entry, slot.feed.member.queue.keys
+        found = await self._store.get(keys.running + entry.number.encode())
+        if found is None or not is_same_try(Entry.of(found).progress, entry.progress):
+            return False
+        slot.entry = Entry.of(found)
+        return True
+
+    async def _check_slots(self, feed: Feed) -> None:
+        """End the tries of tasks that were cancelled, or given to another worker."""
+
+        async def check(slot: _Slot) -> None:
+            if not await self._reread(slot) or slot.entry.progress.is_cancelling:
+                slot.end(STOPPED)
+
+        await asyncio.gather(*(check(slot) for slot in self._slots if slot.feed is feed))
+
+    async def _follow_cancellations(self, feed: Feed) -> None:
+        key = feed.member.queue.keys.cancelled
+
+        async def follow() -> None:
+            while True:
+                found, revision = await read_key(self._store, key)
+                feed.cancelled_at = 0 if found is None else found.mod_revision
+                await self._check_slots(feed)
+                await wait_for_change(self._store, key, None, revision)
+
+        await outlast(follow)
+
+    async def _follow_lease(self, feed: Feed) -> None:
+        member = feed.member
+        while member.line.key is not None:
+            await member.line.key.wait_lost()
+            logger.warning("this worker's lease for the queue %s may have ended", member.queue.name)
+            if feed.rules.concurrency:  # others may start tasks in their place from now on
+                for slot in self._slots:
+                    if slot.feed is feed:
+                        slot.end(STOPPED)
+            await outlast(member.refresh)
+            await outlast(partial(self._check_slots, feed))
+
+    async def _drain(self, grace: float) -> None:
+        """Wait for the running tasks. Kill those that take too long, and hand them back."""
+        if self._slots:
+            logger.info("waiting up to %g seconds for %d running tasks", grace, len(self._slots))
+        try:
+            await self._wait_for_tries(grace)
+        finally:
+            for slot in self._slots:
+                slot.end(STOPPED)
+            await self._wait_for_tries(RELEASE_SECONDS)
+
+    async def _wait_for_tries(self, seconds: float) -> None:
+        async with stopping_after(seconds):
+            for each in list(self._tries):
+                await ended(each)
+
+    async def _leave(self, members: list[Membership], sources: list[Source]) -> None:
+        try:
+            await self._scope.close()
+            for member in members:
+                member.line.leave()
+            for source in sources:
+                await source.close()
+        finally:
+            resolve(self._stopped, None)
+
+
+def _report(task_id: str, call: StoredCall, progress: Progress, outcome: Outcome) -> None:
+    name, seconds = f"{call.function} ({task_id})", (progress.ended_ms - progress.started_ms) / 1000
+    if progress.state is TaskState.SUCCEEDED:
+        logger.info("task %s succeeded in %.3f s", name, seconds)
+    elif progress.state is TaskState.CANCELLED:
+        logger.info("task %s was cancelled", name)
+    elif isinstance(outcome, Failure) and outcome.cause in {Cause.STOPPED, Cause.POSTPONED}:
+        logger.info("task %s is back in its queue", name)
+    else:
+        error = progress.traceback or progress.error
+        if progress.state is TaskState.FAILED:
+            logger.error("task %s failed after %d tries:\n%s", name, progress.tries, error)
+        else:
+            pause = (progress.due_ms - progress.ended_ms) / 1000
+            logger.warning("task %s failed, and runs again in %.1f s:\n%s", name, pause, error)

@@ -1,0 +1,83 @@
+"""Tasks and steps for real workers. They leave their traces in the current directory."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import quorate
+from quorate.tasks import current_task
+
+client = quorate.Client() if "JOBS_HAVE_A_CLIENT" in os.environ else None
+
+
+def note(what: object) -> None:
+    with Path("notes").open("a") as file:
+        file.write(f"{what}\n")
+
+
+@quorate.task
+def process_id() -> int:
+    return os.getpid()
+
+
+@quorate.task
+def hangs() -> None:
+    with subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"]) as helper:
+        note(f"{os.getpid()} {helper.pid}")
+        time.sleep(600)
+
+
+@quorate.task
+async def hangs_its_loop() -> None:
+    hangs()
+
+
+@quorate.task
+async def cleans_up() -> None:
+    try:
+        await asyncio.Event().wait()
+    finally:
+        note("cleaned up")
+
+
+@quorate.task
+def holds_the_gil(seconds: int) -> int:
+    ctypes.PyDLL(None).sleep(seconds)
+    return current_task().tries
+
+
+@quorate.task
+def crashes() -> None:
+    note("crash")
+    os.kill(os.getpid(), 9)
+
+
+@quorate.task
+def waits_for(name: str) -> int:
+    note(name)
+    while not Path(name).exists():
+        time.sleep(0.01)
+    return current_task().tries
+
+
+@quorate.task
+def starts_another() -> str:
+    return client.tasks.start(process_id).id
+
+
+@quorate.task(retry=quorate.tasks.Retry(tries=100, pause=0.01))
+def ships(order: int) -> None:
+    note(f"order {order} {current_task().id} {current_task().tries}")
+    time.sleep(0.02)
+    if current_task().tries == 1 and order % 5 == 0:
+        raise ConnectionError
+
+
+def ticks() -> None:
+    note(f"tick {current_task().id}")

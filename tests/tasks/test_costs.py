@@ -1,0 +1,85 @@
+"""A task costs the same beside idle workers, delayed tasks and a backlog."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.tasks.test_tasks import notes, sleeps
+from tests.tasks.world import EPOCH, in_world
+
+from quorate.ledger.task_records import QueueKeys
+from quorate.tasks.definition import start_of
+
+
+async def fill(world, task, count: int) -> None:
+    start, keys, now_ms = start_of(task, (), {}), QueueKeys("default"), int(EPOCH * 1000)
+    for first in range(0, count, 250):
+        numbers = (f"{each:026x}" for each in range(first, min(first + 250, count)))
+        writes = [each for number in numbers for each in start.operations(keys, number, now_ms)]
+        await world.client.store.commit(then=writes)
+
+
+async def cost_of_tasks(world, count: int = 20, seconds: float = 0) -> dict[str, float]:
+    """Return what one task costs, from its start to its end, beyond the time that passes."""
+    await asyncio.sleep(10)
+    world.costs.clear()
+    await asyncio.sleep(count * 0.3)
+    idle = world.costs.copy()
+    world.costs.clear()
+    for _ in range(count):
+        await world.tasks.start(sleeps, seconds)
+        await asyncio.sleep(0.3)
+    assert world.notes.count("begins") == count
+    return {name: (world.costs[name] - idle[name]) / count for name in ("requests", "keys")}
+
+
+@pytest.mark.parametrize(("seconds", "requests"), [(0, 4), (1, 12)])
+@in_world
+async def test_a_task_wakes_one_of_40_idle_workers(world, seconds: int, requests: int) -> None:
+    for _ in range(40):
+        world.worker(concurrency=1)
+    assert (await cost_of_tasks(world, seconds=seconds))["requests"] <= requests
+
+
+@in_world
+async def test_frozen_workers_delay_a_task_by_a_second_or_their_lease(world) -> None:
+    workers = []
+    for _ in range(4):
+        workers.append(world.worker())
+        await asyncio.sleep(0.1)
+    workers[0].store.is_reachable.clear()
+    await (await world.tasks.start(notes)).result(timeout=1.1)
+    for each in workers[:3]:
+        each.store.is_reachable.clear()
+    await (await world.tasks.start(notes)).result(timeout=30)
+
+
+@pytest.mark.parametrize("count", [1_000, pytest.param(100_000, marks=pytest.mark.soak)])
+@in_world
+async def test_delayed_tasks_cost_a_worker_nothing(world, count: int) -> None:
+    await fill(world, notes.using(delay=3600), count)
+    world.costs.clear()
+    world.worker()
+    await asyncio.sleep(10)
+    assert world.costs["keys"] < 20
+    cost = await cost_of_tasks(world)
+    assert cost["requests"] <= 4
+    assert cost["keys"] < 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("workers", "slots", "requests"), [(1, 1, 2.2), (1, 32, 2.2), (8, 4, 4)])
+@in_world
+async def test_a_backlog_takes_about_two_requests_for_each_task(
+    world, workers: int, slots: int, requests: float
+) -> None:
+    await fill(world, notes, 2000)
+    world.costs.clear()
+    for _ in range(workers):
+        world.worker(concurrency=slots)
+    while len(world.notes) < 2000:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    assert world.costs["requests"] / 2000 <= requests
+    await asyncio.sleep(1)
+    assert len(world.notes) == 2000

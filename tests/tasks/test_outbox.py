@@ -1,0 +1,250 @@
+"""A task runs if and only if the application's own transaction commits, with every driver."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections import Counter
+from contextlib import closing
+from uuid import uuid4
+
+import psycopg
+import pytest
+from sqlalchemy import create_engine
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+from tests.tasks.world import in_world, kill, note
+from tests.transactions.working import eventually
+from tests.waiting import until
+
+import quorate
+from quorate import AsyncClient, ConfigurationError, InvalidRequest
+from quorate.tasks import create_outbox, create_outbox_async
+from quorate.tasks.outbox import relay, table
+from quorate.tasks.queue import TaskQueue
+
+ran: list[object] = []
+
+
+@quorate.task
+async def ships(order: object) -> object:
+    ran.append(order)
+    return order
+
+
+@pytest.fixture
+def task():
+    ran.clear()
+    return ships.using(queue=uuid4().hex)
+
+
+def assert_only_committed_run(task, store_url: str, database, ids: list[str], orders: list) -> None:
+    async def main() -> None:
+        async with AsyncClient(store_url) as client:
+            if database is not None:
+                client.tasks.add_outbox(database)
+            working = asyncio.create_task(client.tasks.work(task.options.queue, concurrency=1))
+            assert [await client.tasks.result(each, 60) for each in ids] == orders
+            assert len(await client.tasks.find(queue=task.options.queue)) == len(orders)
+            working.cancel()
+
+    asyncio.run(main())
+    assert ran == orders
+
+
+HOSTILE = "'); DROP TABLE x; -- %s :name ? é"
+DRIVERS = [
+    "sqlite",
+    *(
+        pytest.param(each, marks=pytest.mark.peer)
+        for each in ("postgresql+psycopg", "postgresql+psycopg2", "mysql+pymysql")
+    ),
+]
+
+
+@pytest.mark.parametrize("through", ["connection", "session", "driver"])
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_blocking_connections(driver: str, through: str, task, databases, tmp_path) -> None:
+    engine = create_engine(
+        f"sqlite:///{tmp_path}/shop" if driver == "sqlite" else databases(driver)
+    )
+    connect = {
+        "connection": engine.connect,
+        "session": lambda: Session(engine),
+        "driver": engine.raw_connection,
+    }
+    with closing(connect[through]()) as opened:
+        connection = opened.driver_connection if through == "driver" else opened
+        create_outbox(connection)
+        connection.commit()
+        task.start_in(connection, "rolled back")
+        connection.rollback()
+        ids = [task.start_in(connection, HOSTILE)]
+        table.execute(connection, "SAVEPOINT inner_block")
+        task.start_in(connection, "in a savepoint")
+        table.execute(connection, "ROLLBACK TO SAVEPOINT inner_block")
+        ids.append(task.start_in(connection, "last"))
+        connection.commit()
+    assert_only_committed_run(task, "memory:", engine, ids, [HOSTILE, "last"])
+    engine.dispose()
+
+
+@pytest.mark.parametrize("through", ["connection", "session", "driver"])
+@pytest.mark.parametrize(
+    "driver",
+    [
+        "sqlite+aiosqlite",
+        *(
+            pytest.param(each, marks=pytest.mark.peer)
+            for each in ("postgresql+asyncpg", "postgresql+psycopg", "mysql+aiomysql")
+        ),
+    ],
+)
+def test_async_connections(driver: str, through: str, task, databases, tmp_path) -> None:
+    url = f"{driver}:///{tmp_path}/shop" if "sqlite" in driver else databases(driver)
+
+    async def main() -> None:
+        engine = create_async_engine(url)
+        async with engine.begin() as connection:
+            await create_outbox_async(connection)
+        async with AsyncClient("memory:") as client:
+            client.tasks.add_outbox(engine)
+            working = asyncio.create_task(client.tasks.work(task.options.queue))
+            for order in ("rolled back", "committed"):
+                async with (
+                    AsyncSession(engine) if through == "session" else engine.connect() as opened
+                ):
+                    connection = opened
+                    await table.execute_async(opened, "SELECT 1")  # it begins the transaction
+                    if through == "driver":
+                        connection = (await opened.get_raw_connection()).driver_connection
+                    started = await task.start_in_async(connection, order)
+                    await (opened.commit() if order == "committed" else opened.rollback())
+            assert await client.tasks.result(started, 60) == "committed"
+            working.cancel()
+        await engine.dispose()
+
+    asyncio.run(main())
+    assert ran == ["committed"]
+
+
+def test_the_clusters_own_databases(task) -> None:
+    with quorate.Client("memory:outbox") as client:
+        database = client.database("shop")
+        with database.transaction() as tx:
+            create_outbox(tx)
+            started = task.start_in(tx, 1)
+        with pytest.raises(LookupError), database.transaction() as tx:  # noqa: PT012
+            task.start_in(tx, 2)
+            raise LookupError
+        client.tasks.add_outbox(database)
+        until(lambda: client.tasks.work(task.options.queue, timeout=0.05) or ran)
+        assert (client.tasks.result(started, 60), ran) == (1, [1])
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("pooled", [False, True])
+def test_a_store_in_postgresql_finds_the_outbox_beside_it(task, shared_servers, pooled) -> None:
+    url = shared_servers.postgresql_store(pooled=pooled)
+    with psycopg.connect(url.partition("?")[0], prepare_threshold=None) as connection:
+        create_outbox(connection)
+        ids = [task.start_in(connection, each) for each in range(250)]
+    assert_only_committed_run(task, url, None, ids, list(range(250)))
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("driver", ["postgresql+psycopg", "mysql+pymysql"])
+def test_a_long_transaction_holds_up_no_other_and_its_task_is_found(
+    driver, task, databases
+) -> None:
+    engine = create_engine(databases(driver))
+
+    async def main() -> None:
+        async with AsyncClient("memory:") as client:
+            client.tasks.add_outbox(engine)
+            working = asyncio.create_task(client.tasks.work(task.options.queue))
+            with engine.begin() as long:
+                first = task.start_in(long, "long")
+                with engine.begin() as short:
+                    for each in range(3 * relay.PAGE):
+                        task.start_in(short, each)
+                await eventually(lambda: len(ran) == 3 * relay.PAGE)
+            assert await client.tasks.result(first, 60) == "long"
+            working.cancel()
+
+    with engine.begin() as connection:
+        create_outbox(connection)
+    asyncio.run(main())
+    engine.dispose()
+
+
+@pytest.mark.peer
+def test_a_missing_table_and_a_wrong_object_are_explained(task, shared_servers) -> None:
+    url = shared_servers.postgresql_store().partition("?")[0]
+    with psycopg.connect(url, options="-c search_path=empty") as connection:
+        with pytest.raises(ConfigurationError, match="create_outbox"):
+            task.start_in(connection, 1)
+        connection.rollback()
+    for wrong in (create_engine("sqlite://"), "default", None):
+        with pytest.raises(InvalidRequest, match="connection"):
+            task.start_in(wrong, 1)
+
+
+class Database:
+    """SQLite as a source in virtual time. While it is `frozen`, answers don't arrive."""
+
+    name, dialect = "shop", "sqlite"
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        self.connection = connection
+        self.answers = asyncio.Event()
+        self.answers.set()
+
+    async def run(self, *statements: str):
+        rows = [table.execute(self.connection, each) for each in statements][-1]
+        await self.answers.wait()
+        return rows
+
+    async def close(self) -> None: ...
+
+
+async def notes(what: object) -> None:
+    note(what)
+
+
+@in_world
+async def test_a_relay_that_was_frozen_does_not_move_a_row_again(world) -> None:
+    async def nothing() -> None: ...
+
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
+        create_outbox(connection)
+        quorate.task(keep=0)(notes).start_in(connection, "once")
+        slow, queue = Database(connection), TaskQueue(world.client.store, "default")
+        slow.answers.clear()
+        moving = asyncio.create_task(relay.Relay(queue, slow).move([], nothing))
+        await asyncio.sleep(1)
+        world.worker().tasks._outboxes.append(Database(connection))
+        await asyncio.sleep(30)
+        assert (world.notes, table.take_all(connection)) == (["once"], [])
+        slow.answers.set()
+        await moving
+        await asyncio.sleep(30)
+    assert world.notes == ["once"]
+    assert await world.keys() == [b"quorate.tasks/default/outbox/epoch"]
+
+
+@pytest.mark.parametrize("moment", [0.005, 0.007, 0.009, 0.011, 0.013, 5, 10.02, 10.1])
+@in_world
+async def test_each_row_is_moved_once_whenever_its_relay_dies(world, moment: float) -> None:
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
+        create_outbox(connection)
+        for each in range(5):
+            quorate.task(keep=0)(notes).using(delay=100).start_in(connection, each)
+        dying = world.worker()
+        dying.tasks._outboxes.append(Database(connection))
+        await asyncio.sleep(moment)
+        await kill(dying)
+        world.worker().tasks._outboxes.append(Database(connection))
+        await asyncio.sleep(150)
+    assert Counter(world.notes) == Counter(range(5))
+    assert min(world.times) > 99

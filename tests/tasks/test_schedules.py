@@ -1,0 +1,116 @@
+"""Each tick of a schedule starts one task, at the time that cron would choose."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime
+
+import pytest
+from tests.tasks.test_tasks import notes, sleeps
+from tests.tasks.world import in_world, kill, note, stop
+
+import quorate
+from quorate import InvalidRequest
+from quorate.tasks import definition
+from quorate.tasks.timing import next_tick
+
+
+def ticks(cron: str, zone: str, after: str, count: int) -> list[str]:
+    at_ms, found = int(datetime.fromisoformat(after).timestamp() * 1000), []
+    for _ in range(count):
+        at_ms = next_tick(cron, zone, at_ms)
+        found.append(f"{datetime.fromtimestamp(at_ms / 1000, UTC):%d %H:%M}")
+    return found
+
+
+# In 2026 Rome goes from UTC+1 to UTC+2 on 29 March at 01:00 UTC, and back on 25 October.
+@pytest.mark.parametrize(
+    ("cron", "after", "in_utc"),
+    [
+        ("30 2 * * *", "2026-03-28T00:00Z", ["28 01:30", "29 01:00", "30 00:30"]),
+        ("30 2 * * *", "2026-10-24T00:00Z", ["24 00:30", "25 00:30", "26 01:30"]),
+        ("30 2 * * *", "2026-10-25T01:10Z", ["26 01:30", "27 01:30", "28 01:30"]),
+        ("30 * * * *", "2026-10-25T00:00Z", ["25 00:30", "25 01:30", "25 02:30"]),
+        ("0 9 * * MON", "2026-01-01T00:00Z", ["05 08:00", "12 08:00", "19 08:00"]),
+    ],
+)
+def test_a_time_of_day_comes_once_also_when_the_clocks_change(cron, after, in_utc) -> None:
+    assert ticks(cron, "Europe/Rome", after, 3) == in_utc
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        ({"cron": "61 * * * *"}, "invalid cron"),
+        ({"cron": "daily"}, "invalid cron"),
+        ({"cron": "0 0 30 2 *"}, "invalid cron|never"),
+        ({"cron": "* * * * *", "zone": "Mars/Olympus"}, "time zone"),
+        ({"cron": "* * * * *", "every": 5}, "either"),
+        ({"zone": "UTC"}, "either"),
+    ],
+)
+def test_an_invalid_timetable_is_refused_where_it_is_declared(options, words: str) -> None:
+    with pytest.raises(InvalidRequest, match=words):
+        quorate.task(**options)
+
+
+@in_world
+async def test_each_tick_starts_once_whatever_the_workers_and_their_clocks_do(world) -> None:
+    await world.tasks.schedule("report", notes, cron="* * * * *", args=["tick"])
+    workers = [world.worker(clock_error=error) for error in (3600, 0, -3600)]
+    for minute in range(1, 6):
+        await asyncio.sleep(minute * 60 + 30 - world.now)
+        await kill(workers.pop(0))
+        workers.append(world.worker())
+        await world.tasks.schedule("report", notes, cron="* * * * *", args=["tick"])
+    assert [int(each) for each in world.times] == [60, 120, 180, 240, 300]
+
+
+@in_world
+async def test_missed_ticks_start_one_task_and_keep_the_rhythm(world) -> None:
+    await world.tasks.schedule("sync", notes, every=100)
+    await asyncio.sleep(1050)
+    world.worker()
+    await asyncio.sleep(200)
+    assert [int(each) for each in world.times] == [1050, 1100, 1200]
+
+
+@pytest.mark.parametrize(("overlap", "starts"), [(True, [10, 20, 30, 40]), (False, [10, 40])])
+@in_world
+async def test_a_tick_can_be_skipped_while_the_last_one_runs(world, overlap, starts) -> None:
+    await world.tasks.schedule("sync", sleeps, every=10, overlap=overlap, args=[25])
+    world.worker()
+    await asyncio.sleep(45)
+    assert [int(each) for each in world.times] == starts
+
+
+@in_world
+async def test_a_schedule_follows_its_task_to_another_queue_and_leaves_nothing(world) -> None:
+    await world.tasks.schedule("sync", notes, every=10)
+    await world.tasks.schedule("sync", notes.using(queue="other"), every=10)
+    assert [each.queue for each in await world.tasks.schedules()] == ["other"]
+    assert [await world.tasks.unschedule("sync") for _ in range(2)] == [True, False]
+    assert await world.keys() == []
+
+
+async def nightly() -> None:
+    note("nightly")
+
+
+@in_world
+async def test_workers_keep_the_store_in_step_with_the_schedules_of_the_code(world) -> None:
+    await world.tasks.schedule("by hand", notes.using(queue="cron"), every=3600)
+    try:
+        for options, times in (
+            ({"every": 10}, [10]),
+            ({"every": 7}, [10, 22, 29]),
+            ({}, [10, 22, 29]),
+        ):
+            quorate.task(queue="cron", **options)(nightly)
+            worker = world.worker("cron")
+            await asyncio.sleep(15)
+            await stop(worker)
+            assert [int(each) for each in world.times] == times
+    finally:
+        del definition.declarations[f"{__name__}.nightly"]
+    assert [each.name for each in await world.tasks.schedules()] == ["by hand"]

@@ -1,0 +1,123 @@
+"""`quorate worker` keeps its lease whatever a function does, and can end any of them."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from tests.tasks import jobs
+from tests.tasks.workers import Workers
+from tests.waiting import has_ended, until
+
+from quorate import Client, TaskCancelled, TaskFailed, TransactionUndone
+from quorate.transactions import Plan, Retry
+
+pytestmark = [pytest.mark.slow, pytest.mark.system]
+
+
+@pytest.fixture
+def client(tmp_path: Path) -> Iterator[Client]:
+    with Client(f"file:{tmp_path}/store") as opened:
+        opened.kv.get("so that this process has the store, and the workers connect to it")
+        yield opened
+
+
+@pytest.fixture
+def workers(tmp_path: Path, client: Client) -> Iterator[Workers]:
+    with Workers(tmp_path, client.url) as started:
+        yield started
+
+
+def assert_all_end(workers: Workers) -> None:
+    processes = [int(each) for line in workers.lines() for each in line.split()]
+    assert processes
+    until(lambda: all(map(has_ended, processes)))
+
+
+@pytest.mark.parametrize("task", [jobs.hangs, jobs.hangs_its_loop])
+def test_a_timeout_ends_the_task_and_its_subprocess_but_not_its_neighbour(
+    client, workers, task
+) -> None:
+    workers.start("--concurrency", "2")
+    neighbour = client.tasks.start(jobs.waits_for, " ")
+    with pytest.raises(TaskFailed, match="took more than 1 seconds"):
+        client.tasks.start(task.using(timeout=1)).result(60)
+    assert_all_end(workers)
+    (workers.directory / " ").touch()
+    assert neighbour.result(60) == 1
+
+
+def test_cancelling_kills_a_blocking_task_and_lets_an_async_one_clean_up(client, workers) -> None:
+    workers.start("--concurrency", "1")
+    handle = client.tasks.start(jobs.hangs)
+    until(workers.lines)
+    assert handle.cancel()
+    with pytest.raises(TaskCancelled):
+        handle.result(60)
+    assert_all_end(workers)
+    with pytest.raises(TaskFailed):
+        client.tasks.start(jobs.cleans_up.using(timeout=0.5)).result(60)
+    assert workers.lines()[-1] == "cleaned up"
+
+
+def test_a_task_that_holds_the_gil_beyond_the_lease_runs_once(client, workers) -> None:
+    for _ in range(2):
+        workers.start("--concurrency", "1", short_leases=True)
+    assert client.tasks.start(jobs.holds_the_gil, 6).result(60) == 1
+
+
+def test_a_crash_names_its_task_and_the_worker_goes_on(client, workers) -> None:
+    worker = workers.start("--concurrency", "1", "--tasks-per-process", "2", JOBS_HAVE_A_CLIENT="1")
+    with pytest.raises(TaskFailed, match=r"5 of its tries were lost.*killed by SIGKILL"):
+        client.tasks.start(jobs.crashes).result(60)
+    first, second, third = (client.tasks.start(jobs.process_id).result(60) for _ in range(3))
+    assert worker.pid != first == second != third
+    assert client.tasks.result(client.tasks.start(jobs.starts_another).result(60), 60)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_lets_tasks_finish_and_a_second_hands_them_back(client, workers, number) -> None:
+    worker = workers.start("--concurrency", "2", "--grace", "600")
+    short, long, later = (client.tasks.start(jobs.waits_for, each) for each in "abc")
+    until(lambda: len(workers.lines()) == 2)
+    worker.send_signal(number)
+    until(lambda: "2 running tasks" in "".join(workers.lines("worker.log")))
+    (workers.directory / "a").touch()
+    assert short.result(60) == 1
+    worker.send_signal(signal.SIGTERM)
+    assert worker.wait(60) == 0
+    assert [(x.state, x.tries) for x in (long.info(), later.info())] == [("ready", 1), ("ready", 0)]
+    assert client.tasks.queues()[0].workers == 0
+
+
+def test_the_children_of_a_killed_worker_end(client, workers) -> None:
+    worker = workers.start()
+    child = client.tasks.start(jobs.process_id).result(60)
+    client.tasks.start(jobs.holds_the_gil, 600)
+    until(lambda: client.tasks.find(state="running"))
+    worker.kill()
+    until(lambda: has_ended(child))
+
+
+def test_the_steps_of_plans_run_in_children_too(client, workers) -> None:
+    def start(step, **options) -> str:
+        plan = Plan()
+        plan.step(step, **options)
+        return client.transactions.start(plan, here=False)
+
+    worker = workers.start()
+    with pytest.raises(TransactionUndone, match="took more than 1 seconds"):
+        client.transactions.result(start(jobs.hangs, timeout=1, retry=Retry(tries=2)), timeout=60)
+    assert_all_end(workers)
+    crashing, healthy = start(jobs.crashes), start(jobs.process_id)
+    assert worker.pid not in client.transactions.result(healthy, timeout=60).values()
+    until(lambda: "jobs:crashes ends its process" in client.transactions.info(crashing).parked)
+    assert (workers.lines().count("crash"), worker.poll()) == (4, None)
+
+
+def test_a_module_that_can_be_imported_only_once_still_works(client, workers) -> None:
+    (workers.directory / "once.py").write_text("open('imported', 'x').close()")
+    worker = workers.start("once")
+    assert client.tasks.start(jobs.process_id).result(60) == worker.pid
