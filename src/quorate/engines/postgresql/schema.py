@@ -1,7 +1,8 @@
 """Finds a store's schema, checks its format, creates it at the first use, and upgrades it.
 
 An upgrade is one transaction under the store's lock, while the clients of all releases go on. So it
-may add tables and replace functions. It must not lock a table, or drop what a read may be calling.
+may add tables and replace functions. It must not drop what a read may be calling. If it has to lock
+a table, it gives up after a moment, since all clients wait behind it. The next client tries again.
 """
 
 from __future__ import annotations
@@ -20,12 +21,13 @@ from quorate.errors import ConfigurationError, DiskFull, PermissionDenied
 
 FORMAT: Final = 1
 """The version of the requests and answers. Clients refuse a schema that has another."""
-UPGRADES: Final = 1
+UPGRADES: Final = 2
 """The number of files `upgrade_*.sql`. Add one, even an empty one, with any change in `sql/`."""
 OLDEST_SERVER: Final = 14
 FUNCTIONS: Final = ("encoding", "deletions", "reads", "writes", "upkeep", "batches")
 NO_PRIVILEGE: Final = "42501"
 READ_ONLY: Final = "25006"
+TABLE_IN_USE: Final = "55P03"
 DISK_FULL: Final = "53100"
 DUPLICATES: Final = ("42P07", "42710", "42723")
 """A table, a type or a function of this name exists."""
@@ -127,12 +129,12 @@ class Schema:
         try:
             await self._run(connection, script, self._timeout)
         except ScriptFailedError as error:
-            if error.code not in (NO_PRIVILEGE, READ_ONLY):
+            if error.code not in (NO_PRIVILEGE, READ_ONLY, TABLE_IN_USE):
                 raise
             self._may_upgrade = False
             logger.warning(
-                "can't upgrade the schema %s (%s), so large deletes block all writes, and locks "
-                "wait only failover_wait after a failover: connect once as its owner",
+                "can't upgrade the schema %s (%s), so it keeps the limits of an earlier release: "
+                "connect once as its owner, while no dump is running",
                 self._name,
                 error,
             )

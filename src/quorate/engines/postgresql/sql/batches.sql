@@ -123,7 +123,8 @@ BEGIN
         revision = s.revision, era = s.era, began = s.began, ahead = s.ahead, origin = s.origin,
         failed_over = s.failed_over, writer = pg_current_xact_id()::xid, compacted = s.compacted,
         pruned = s.pruned, written = s.written, expiry = s.expiry, tidy_at = s.tidy_at,
-        round = s.round;
+        round = s.round, generation = generation + (random() < 0.0625)::integer
+    WHERE generation = (SELECT max(generation) FROM head);
     IF s.revision > before.revision THEN
         PERFORM pg_notify(s.channel, concat(s.revision, ' ', CASE
             WHEN s.era = before.era AND count(*) BETWEEN 1 AND 63 AND sum(length(key)) < 3500
@@ -161,7 +162,7 @@ DECLARE
     parsed jsonb := commands;
     before state;
     s state;
-    last_number bigint;
+    last_batch record;
     done record;
     given text := '';
     status text := 'done';
@@ -179,18 +180,20 @@ BEGIN
         s.failed_over := greatest(s.failed_over, s.began);
     END IF;
     IF status = 'done' AND commands <> '[]' THEN
-        SELECT batch INTO last_number FROM sessions WHERE id = session_id;
+        SELECT batch, generation INTO last_batch FROM sessions WHERE id = session_id
+        ORDER BY generation DESC LIMIT 1;
         IF NOT FOUND THEN
             status := 'new session';
             given := begin_session(s);
-        ELSIF number <= last_number THEN
+        ELSIF number <= last_batch.batch THEN
             status := 'stored';
         ELSE
             done := run_commands(parsed, caller, failover_wait_ms, s);
             s := done.s;
             s.written := s.written + octet_length(commands);
-            UPDATE sessions SET batch = number, round = s.round, answers = done.answers
-            WHERE id = session_id;
+            UPDATE sessions
+            SET batch = number, round = s.round, answers = done.answers, generation = number / 16
+            WHERE id = session_id AND generation = last_batch.generation;
             -- The reply is sent before the commit. A large one would wait for a frozen client,
             -- with the lock held.
             IF octet_length(done.answers) <= 16384 THEN
@@ -219,7 +222,8 @@ DECLARE
     given text;
 BEGIN
     SELECT * INTO STRICT s FROM state;
-    SELECT answers INTO given FROM sessions WHERE id = session_id AND batch = number;
+    SELECT answers INTO given FROM sessions WHERE id = session_id AND batch = number
+    ORDER BY generation DESC LIMIT 1;
     IF NOT FOUND OR NOT s.is_same_era OR s.era <> era THEN
         RETURN reply('missing', s, '');
     END IF;

@@ -132,3 +132,49 @@ BEGIN
     END LOOP;
     RETURN false;
 END $$;
+
+-- A queue deletes its keys in order. Under an open snapshot their rows stay, and each read of the
+-- queue would walk all of them. So the empty beginnings of directories are noted in `empty_ranges`.
+
+-- The last empty range that begins at a key or before it.
+CREATE OR REPLACE FUNCTION empty_range_at(key bytea) RETURNS SETOF empty_ranges
+LANGUAGE sql STABLE AS $$
+    SELECT * FROM empty_ranges WHERE low <= key ORDER BY low DESC, revision DESC LIMIT 1
+$$;
+
+-- Notes how far the directory of a key that was just deleted is empty.
+CREATE OR REPLACE FUNCTION note_empty_range(gone bytea, rev bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    directory bytea := decode(substring(encode(gone, 'escape') FROM '^.*/'), 'escape');
+    known empty_ranges := (SELECT e FROM empty_range_at(gone) AS e);
+    start bytea := greatest(directory, known.high);
+    reached bytea := coalesce(
+        (SELECT stem FROM keys WHERE stem BETWEEN start AND gone ORDER BY stem LIMIT 1), gone
+    );
+BEGIN
+    IF known.high >= directory THEN
+        UPDATE empty_ranges SET high = reached, revision = rev
+        WHERE (low, revision) = (known.low, known.revision) AND high < reached;
+    ELSIF directory < reached THEN
+        INSERT INTO empty_ranges VALUES (directory, reached, rev);
+    END IF;
+END $$;
+
+-- Returns where a read of the present keys in [start, stop) can begin without missing any.
+CREATE OR REPLACE FUNCTION skip_empty_ranges(start bytea, stop bytea) RETURNS bytea
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    following bytea;
+BEGIN
+    LOOP
+        start := greatest(start, (SELECT high FROM empty_range_at(start)));
+        SELECT low INTO following FROM empty_ranges WHERE low > start AND low < stop
+        ORDER BY low, revision DESC LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        PERFORM FROM keys WHERE stem >= stem_of(start) AND stem < following LIMIT 1;
+        EXIT WHEN FOUND;
+        start := following;
+    END LOOP;
+    RETURN start;
+END $$;

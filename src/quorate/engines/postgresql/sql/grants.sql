@@ -8,7 +8,7 @@ BEGIN
         WHERE oid = 'keys'::regclass
     LOOP
         EXECUTE format(
-            'GRANT %s ON deletions, lock_ttls TO %s', granted.privilege_type,
+            'GRANT %s ON deletions, lock_ttls, empty_ranges TO %s', granted.privilege_type,
             CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END
         );
     END LOOP;

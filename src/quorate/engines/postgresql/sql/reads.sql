@@ -1,5 +1,10 @@
 -- Reads. The functions are STABLE, so a whole batch sees one snapshot, and waits for no writer.
 
+-- The row of a lease, found without walking its old versions (see upgrade_2.sql).
+CREATE OR REPLACE FUNCTION lease_row(wanted bigint) RETURNS SETOF leases LANGUAGE sql STABLE AS $$
+    SELECT * FROM leases WHERE id = wanted ORDER BY deadline DESC LIMIT 1
+$$;
+
 -- Returns why a revision can't be read, or NULL if it can.
 CREATE OR REPLACE FUNCTION refuse_revision(asked bigint, s state) RETURNS text
 LANGUAGE plpgsql STABLE AS $$
@@ -65,6 +70,13 @@ DECLARE
     min_create bigint := number_of(query, 10);
     max_create bigint := number_of(query, 11);
 BEGIN
+    IF past = 9223372036854775807 AND greatest(min_mod, max_mod, min_create, max_create) <= 0
+        AND low = stem_of(low) AND high = stem_of(high)
+        AND NOT EXISTS (SELECT FROM deletions WHERE revision > 0)
+    THEN
+        -- The index alone answers this.
+        RETURN (SELECT count(*) FROM keys WHERE stem >= low AND stem < high);
+    END IF;
     RETURN (
         SELECT count(*) FROM versions_in(low, high, past, min_mod, max_mod, min_create, max_create)
     );
@@ -134,6 +146,7 @@ BEGIN
         current := past;
     ELSE
         past := 9223372036854775807;
+        low := skip_empty_ranges(low, high);
     END IF;
     IF content = 2 THEN
         answer := concat('[20,[],', count_range(query, low, high, past), ',', current, ',false]');
@@ -244,7 +257,7 @@ BEGIN
                 ),
                 ']]'
             )
-            FROM leases WHERE id = wanted
+            FROM lease_row(wanted)
         ),
         refusal('no lease', wanted, 0)
     );

@@ -41,6 +41,8 @@ BEGIN
     s.revision := s.era;
     s.origin := found_in;
     DELETE FROM server_run;
+    -- Logical replication may have written keys into them.
+    DELETE FROM empty_ranges;
     INSERT INTO server_run VALUES (pg_postmaster_start_time(), database_id, 'head'::regclass);
     -- Nobody could renew a lease while the server was down, and the last renewals may be lost.
     UPDATE leases SET deadline = s.began + ttl_ms * interval '1 ms';
@@ -55,11 +57,14 @@ DECLARE
     moment timestamptz := clock_timestamp();
     ended bigint;
 BEGIN
-    FOR ended IN SELECT id FROM leases WHERE deadline <= moment ORDER BY deadline LIMIT 500 LOOP
+    -- The lower bound skips the old versions of renewed leases.
+    FOR ended IN
+        SELECT id FROM leases WHERE deadline BETWEEN s.expiry AND moment ORDER BY deadline LIMIT 500
+    LOOP
         s.revision := end_lease(ended, s.revision);
         EXIT WHEN clock_timestamp() > moment + interval '200 ms';
     END LOOP;
-    s.expiry := coalesce((SELECT min(deadline) FROM leases), 'infinity');
+    s.expiry := coalesce((SELECT min(deadline) FROM leases WHERE deadline >= s.expiry), 'infinity');
     RETURN s;
 END $$;
 
@@ -82,6 +87,7 @@ BEGIN
         INSERT INTO rounds VALUES (s.round, clock_timestamp(), s.revision, s.written);
     END IF;
     DELETE FROM sessions WHERE round < s.round - 60;
+    DELETE FROM empty_ranges WHERE revision <= s.compacted;
     RETURN s;
 END $$;
 

@@ -7,6 +7,7 @@ RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     replaced record;
     d deletions;
+    around empty_ranges;
 BEGIN
     IF new_lease <> 0 THEN
         PERFORM note_ttl(new_key, new_lease);
@@ -30,6 +31,11 @@ BEGIN
             new_key, new_value, replaced.value
         );
     ELSE
+        SELECT * INTO around FROM empty_range_at(new_key) WHERE new_key < high;
+        IF FOUND THEN
+            UPDATE empty_ranges SET high = stem_of(new_key), revision = rev
+            WHERE (low, revision) = (around.low, around.revision);
+        END IF;
         INSERT INTO keys VALUES (
             rev, rev, 1, new_lease, stem_of(new_key),
             CASE WHEN length(new_key) > 2000 THEN sha256(new_key) ELSE '' END, new_key, new_value
@@ -55,6 +61,10 @@ BEGIN
         rev, pos, 0, 0, 0, replaced.create_revision, replaced.mod_revision, replaced.version,
         replaced.lease, gone, '', replaced.value
     );
+    -- Now and then is enough: a read walks only the rows that were deleted since.
+    IF random() < 0.0625 AND gone = stem_of(gone) THEN
+        PERFORM note_empty_range(gone, rev);
+    END IF;
     RETURN 1;
 END $$;
 
@@ -133,6 +143,7 @@ BEGIN
     ELSE
         -- The first key for which it fails decides. Otherwise any key does, or the absent one.
         high := end_of(compare, 4);
+        low := skip_empty_ranges(low, high);
         SELECT value, version, create_revision, mod_revision, lease INTO item
         FROM keys_in(low, high) LIMIT 1;
         IF FOUND THEN
@@ -184,7 +195,7 @@ $$;
 
 CREATE OR REPLACE FUNCTION note_ttl(key bytea, lease bigint) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    ttl bigint := (SELECT ttl_ms FROM leases WHERE id = lease);
+    ttl bigint := (SELECT ttl_ms FROM lease_row(lease));
 BEGIN
     IF ttl > 10000 THEN
         INSERT INTO lock_ttls SELECT named, ttl FROM lock_of(key, lease) AS named
@@ -203,7 +214,7 @@ DECLARE
     wait_ms bigint := failover_wait_ms;
     ttl bigint;
 BEGIN
-    SELECT ttl_ms INTO ttl FROM leases WHERE id = wanted AND NOT is_void;
+    SELECT ttl_ms INTO ttl FROM lease_row(wanted) WHERE NOT is_void;
     IF NOT FOUND THEN
         RETURN refusal('no lease', wanted, 0);
     ELSIF wait_ms = 0 OR s.failed_over = '-infinity' THEN
@@ -325,12 +336,13 @@ BEGIN
         UPDATE leases
         SET deadline = greatest(deadline, clock_timestamp() + ttl_ms * interval '1 ms'),
             client = caller
-        WHERE id = asked AND NOT is_void RETURNING ttl_ms INTO afterwards;
+        WHERE id = asked AND deadline = (SELECT deadline FROM lease_row(asked)) AND NOT is_void
+        RETURNING ttl_ms INTO afterwards;
         answer := coalesce(afterwards::text, refusal('no lease', asked, 0));
     ELSIF tag = 31 THEN  -- GrantLease
         ends := clock_timestamp() + number_of(command, 2) * interval '1 ms';
-        INSERT INTO leases VALUES (asked, number_of(command, 2), ends, caller, false)
-        ON CONFLICT DO NOTHING;
+        INSERT INTO leases SELECT asked, number_of(command, 2), ends, caller, false
+        WHERE NOT EXISTS (SELECT FROM lease_row(asked));
         answer := CASE WHEN FOUND THEN answer ELSE refusal('lease exists', asked, 0) END;
         s.expiry := least(s.expiry, ends);
     ELSIF tag = 32 THEN  -- RevokeLease
