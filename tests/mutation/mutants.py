@@ -297,8 +297,8 @@ MUTANTS = (
     Mutant(
         "a lock is granted without looking at who is before",
         "recipes/locks.py",
-        "                return Place(token, (last.key,), revision)\n",
-        "                return Place(token, (), revision)\n",
+        "            return Place(token, (last.key,), revision)\n",
+        "            return Place(token, (), revision)\n",
         "compaction",
     ),
     Mutant(

@@ -11,7 +11,7 @@ import msgspec
 from quorate.errors import Compacted, LockTimeout, WaitTimeout
 from quorate.store.optional import read_page
 from quorate.store.port import Store
-from quorate.store.types import KeyValue, Range, RangeResult, WatchRequest
+from quorate.store.types import KeyValue, Range, WatchRequest
 
 Result = TypeVar("Result")
 
@@ -28,19 +28,12 @@ async def read_key(store: Store, key: bytes) -> tuple[KeyValue | None, int]:
 async def read_range(store: Store, query: Range) -> tuple[list[KeyValue], int]:
     """Return all items of a range, sorted by key, and the revision."""
     page = await read_page(store, query)
-    return await read_pages(store, query, page), page.revision
-
-
-async def read_pages(store: Store, query: Range, page: RangeResult) -> list[KeyValue]:
-    """Return all items of a range, starting with its first page, at that page's revision."""
-    items = list(page.items)
+    items, revision = list(page.items), page.revision
     while page.more:
-        following = msgspec.structs.replace(
-            query, start=items[-1].key + b"\x00", revision=page.revision
-        )
+        following = msgspec.structs.replace(query, start=items[-1].key + b"\x00", revision=revision)
         page = await read_page(store, following)
         items += page.items
-    return items
+    return items, revision
 
 
 async def in_time(

@@ -11,6 +11,7 @@ import abc
 import asyncio
 import inspect
 import logging
+import re
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from functools import wraps
@@ -32,7 +33,7 @@ from quorate.errors import (
 )
 from quorate.recipes.body_canceller import BodyCanceller
 from quorate.recipes.callers import Caller, asking_task, calling_task, knows_callers
-from quorate.recipes.changes import deadline, in_time, read_range
+from quorate.recipes.changes import deadline, in_time
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.held_lock import HeldLock, Tenure, Ticket, tenure_of
 from quorate.recipes.holders import Block, Holders
@@ -40,17 +41,18 @@ from quorate.recipes.leases import Hold, SharedLease
 from quorate.runtime.interpreter.with_blocks import WithBlock, begin_block, own_exit
 from quorate.store.arguments import checked, checked_method
 from quorate.store.compare import create_revision
+from quorate.store.optional import read_page
 from quorate.store.types import (
     Commit,
-    CommitResult,
     Compare,
     CompareOperator,
     CompareTarget,
+    Content,
     Get,
     KeyValue,
     Put,
     Range,
-    RangeResult,
+    prefix_end,
 )
 
 DEFAULT_TTL_SECONDS: Final = 10.0
@@ -60,6 +62,11 @@ HOLDER: Final = b"s-"
 """How the keys of read locks, write locks and semaphores begin."""
 ANSWER_SECONDS: Final = 2.0
 """How long a store may take to tell if a lock is free, also if the caller's timeout is shorter."""
+FIRST_PAGE: Final = 64
+PAGE: Final = 4096
+"""How many keys of a queue are read at first, and at most."""
+_FOREIGN: Final = re.compile(rb"[0-9a-f]+[g-z]|[^/]*/")
+"""A beginning that no key of a lock has below its name, such as a directory."""
 
 Result = TypeVar("Result")
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -87,11 +94,10 @@ class Place(msgspec.Struct, frozen=True, gc=False):
 
 
 class Queued(msgspec.Struct, frozen=True, gc=False):
-    """A new key in the queue. `found` is the queue at this moment, or None if it must be read."""
+    """A new key in the queue."""
 
     token: int
     revision: int
-    found: RangeResult | None
     alone: bool = False
     """Whether the queue was empty before."""
 
@@ -217,8 +223,7 @@ class Claim(abc.ABC):
 
     async def queue(self) -> list[Claimant]:
         """Return all clients that hold the lock or are waiting for it, in order of arrival."""
-        everybody = Range(self._start, self._end)
-        items, _ = await read_range(self._store, everybody)
+        items, _ = await self._read_queue(Content.FULL)
         claims = sorted(filter(self._is_claim, items), key=lambda item: item.create_revision)
         return [claimant_of(item) for item in claims]
 
@@ -295,10 +300,35 @@ class Claim(abc.ABC):
 
     @checked_method
     async def _is_locked(self) -> bool:
-        items, _ = await read_range(self._store, Range(self._start, self._end))
+        items, _ = await self._read_queue(Content.FULL)
         given_up = self._turns.ending()
         claims = sum(self._is_claim(item) and item.key not in given_up for item in items)
         return claims >= self._capacity(items)
+
+    async def _read_queue(self, content: Content, since: int = 0) -> tuple[list[KeyValue], int]:
+        """Return the keys of the queue, with a few of other things, and the revision at the start.
+
+        It jumps over what else is stored below the name, such as a million jobs. A key that comes
+        or goes meanwhile may be missing. With `since`, any state from that revision on is enough.
+        """
+        items: list[KeyValue] = []
+        start, limit, began = self._start, FIRST_PAGE, 0
+        while start < self._end:
+            query = Range(start, self._end, limit, content=content)
+            page = await read_page(self._store, query, may_be_stale=since > 0)
+            if page.revision < since:
+                # After a failover, the new node may be behind the old one.
+                page = await read_page(self._store, query)
+            items += page.items
+            began = min(began or page.revision, page.revision)
+            if not page.more:
+                break
+            last = page.items[-1].key
+            if foreign := _FOREIGN.match(last, len(self._prefix)):
+                start, limit = prefix_end(last[: foreign.end()]), min(limit * 2, PAGE)
+            else:
+                start, limit = last + b"\x00", PAGE
+        return items, began
 
     async def _until_withdrawn(self) -> None:
         """Wait until the keys that this client has given up are gone, unless the store is slow."""
@@ -375,8 +405,8 @@ class Claim(abc.ABC):
         tenure = Tenure(self._title, ticket, caller, is_reentrant=self._holders.is_reentrant)
         return tenure.hold(self._name)
 
-    async def _create(self, key: bytes, lease: SharedLease, look: Range) -> Queued:
-        """Create the key. If the engine can, read the queue in the same step.
+    async def _create(self, key: bytes, lease: SharedLease) -> Queued:
+        """Create the key. If the engine can, learn in the same step whether it is alone.
 
         If the caller is cancelled, the creation continues, so that the removal can wait for its
         end.
@@ -384,20 +414,20 @@ class Claim(abc.ABC):
         if self._store.capabilities.answers_at_once:
             # Other tasks get a turn here, as with every engine.
             await asyncio.sleep(0)
-            return await self._queue(key, lease, look)
+            return await self._queue(key, lease)
         queued: asyncio.Future[Queued] = asyncio.get_running_loop().create_future()
-        creating = self._queue_into(queued, key, lease, look)
+        creating = self._queue_into(queued, key, lease)
         self._creations[key] = self._scope.spawn(creating, name="claim-queue")
         result = await queued
         del self._creations[key]
         return result
 
     async def _queue_into(
-        self, queued: asyncio.Future[Queued], key: bytes, lease: SharedLease, look: Range
+        self, queued: asyncio.Future[Queued], key: bytes, lease: SharedLease
     ) -> None:
         """Create the key, and tell the caller if it still waits."""
         try:
-            result = await self._queue(key, lease, look)
+            result = await self._queue(key, lease)
         except QuorateError as error:
             if not queued.done():
                 queued.set_exception(error)
@@ -409,14 +439,14 @@ class Claim(abc.ABC):
             if not queued.done():
                 queued.set_result(result)
 
-    async def _queue(self, key: bytes, lease: SharedLease, look: Range) -> Queued:
+    async def _queue(self, key: bytes, lease: SharedLease) -> Queued:
         able = self._store.capabilities
         in_one_step = able.nested_commits and able.reads_in_commits and able.range_compare
         attempt = self._queue_and_look if in_one_step else self._queue_first
         put = Put(key, self._value, lease.id)
         while True:
             try:
-                queued = await attempt(put, look)
+                queued = await attempt(put)
             except OutcomeUnknown:
                 # Only this client creates this key, so the next attempt finds it if it exists.
                 if not lease.proven:
@@ -425,36 +455,30 @@ class Claim(abc.ABC):
             if queued is not None:
                 return queued
 
-    async def _queue_and_look(self, put: Put, look: Range) -> Queued | None:
-        """Create the key, and read the queue only if it is not empty."""
-        join = _joining(put, look)
-        result = await self._store.commit(when=join.when, then=join.then, otherwise=join.otherwise)
+    async def _queue_and_look(self, put: Put) -> Queued | None:
+        """Create the key, and learn whether the queue was empty."""
+        # This fails at the first key, however many there are.
+        empty = Compare(
+            self._start, CompareTarget.CREATE_REVISION, CompareOperator.EQUAL, 0, self._end
+        )
+        # The key may exist already, from an attempt whose outcome was unknown.
+        join = Commit((create_revision(put.key) == 0,), (put,))
+        result = await self._store.commit(when=[empty], then=[put], otherwise=[join, Get(put.key)])
         if result.succeeded:
-            return Queued(result.revision, result.revision, None, alone=True)
-        queued, own, found = result.results
-        assert isinstance(queued, CommitResult)
+            return Queued(result.revision, result.revision, alone=True)
+        own = result.results[1]
         assert isinstance(own, KeyValue)
-        assert isinstance(found, RangeResult)
-        return Queued(own.create_revision, result.revision, found if queued.succeeded else None)
+        return Queued(own.create_revision, result.revision)
 
-    async def _queue_first(self, put: Put, _look: Range) -> Queued | None:
+    async def _queue_first(self, put: Put) -> Queued | None:
         """Create the key. The queue must then be read in another step."""
         result = await self._store.commit(when=[create_revision(put.key) == 0], then=[put])
         if result.succeeded:
-            return Queued(result.revision, result.revision, None)
+            return Queued(result.revision, result.revision)
         own = await self._store.get(put.key)
-        return None if own is None else Queued(own.create_revision, result.revision, None)
+        return None if own is None else Queued(own.create_revision, result.revision)
 
 
 def claimant_of(item: KeyValue) -> Claimant:
     """Return the client behind a key in the queue."""
     return Claimant(item.value.decode(errors="replace"), item.create_revision, item.key)
-
-
-def _joining(put: Put, look: Range) -> Commit:
-    """Return the commit that creates a key, and reads the queue only if it is not empty."""
-    # Other keys than those of clients have no lease.
-    nobody = Compare(look.start, CompareTarget.LEASE, CompareOperator.EQUAL, 0, look.end)
-    # The key may exist already, from an attempt whose outcome was unknown.
-    absent = Compare(put.key, CompareTarget.CREATE_REVISION, CompareOperator.EQUAL, 0)
-    return Commit((nobody,), (put,), (Commit((absent,), (put,)), Get(put.key), look))

@@ -9,19 +9,17 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from typing import NamedTuple
 
-import msgspec
-
 from quorate.errors import LockLost, LockNotHeld
 from quorate.recipes.callers import knows_callers
 from quorate.recipes.changes import wait_for_change
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.held_lock import HeldLock
-from quorate.recipes.locks import PAGE, Lock
+from quorate.recipes.locks import Lock
 from quorate.runtime.concurrency.changes import Changes, singly
 from quorate.store.arguments import checked
 from quorate.store.compare import create_revision
-from quorate.store.types import Direction, Put, Range, RangeOrder
+from quorate.store.types import Content, KeyValue, Put
 
 
 class Leader(NamedTuple):
@@ -55,7 +53,7 @@ class Election(Lock):
 
     async def leader(self) -> Leader | None:
         """Return the current leader, or None."""
-        return (await self._leader())[0]
+        return _leader_of((await self._first())[0])
 
     async def proclaim(self, value: bytes | str) -> None:
         """Publish a new value as the leader. Raises LockNotHeld and LockLost."""
@@ -86,32 +84,27 @@ class Election(Lock):
         told: Leader | None = None
         first = True
         while True:
-            current, revision = await self._leader()
+            found, revision = await self._first()
+            current = _leader_of(found)
             if first or current != told:
                 first, told = False, current
                 yield current
-            await wait_for_change(self._store, self._start, self._end, revision)
+            start, end = (self._start, self._end) if found is None else (found.key, None)
+            await wait_for_change(self._store, start, end, revision)
 
-    async def _leader(self) -> tuple[Leader | None, int]:
-        """Return the leader and the revision: the oldest key, except keys of something else."""
-        query = Range(
-            self._start,
-            self._end,
-            limit=1,
-            order=RangeOrder.CREATE_REVISION,
-            direction=Direction.ASCENDING,
-        )
-        revision = 0
+    async def _first(self) -> tuple[KeyValue | None, int]:
+        """Return the leader's key, and the revision after which to watch for changes."""
         while True:
-            found = await self._store.range(query)
-            revision = revision or found.revision
-            first = next(filter(self._is_claim, found.items), None)
-            if first is not None:
-                return Leader(first.create_revision, first.value), revision
-            if not found.more:
+            items, revision = await self._read_queue(Content.KEYS)
+            claims = filter(self._is_claim, items)
+            first = min(claims, key=lambda each: each.create_revision, default=None)
+            if first is None:
                 return None, revision
-            query = msgspec.structs.replace(
-                query,
-                limit=min(len(found.items) * 8, PAGE),
-                min_create_revision=found.items[-1].create_revision,
-            )
+            # The queue was not read at one moment: only a key that was there all the time leads.
+            found = await self._store.get(first.key)
+            if found is not None and found.create_revision == first.create_revision <= revision:
+                return found, revision
+
+
+def _leader_of(item: KeyValue | None) -> Leader | None:
+    return None if item is None else Leader(item.create_revision, item.value)

@@ -17,11 +17,9 @@ import re
 from collections.abc import Sequence
 from typing import ClassVar, Final
 
-import msgspec
-
 from quorate.errors import Compacted, InvalidRequest, LockError, LockLost
 from quorate.recipes.callers import Caller
-from quorate.recipes.changes import deadline, read_pages
+from quorate.recipes.changes import deadline
 from quorate.recipes.claim import (
     DEFAULT_TTL_SECONDS,
     HOLDER,
@@ -35,21 +33,7 @@ from quorate.recipes.held_lock import HeldLock, Ticket
 from quorate.recipes.holders import Block, Holds, ReentrantHolders
 from quorate.recipes.leases import SharedLease
 from quorate.store.arguments import checked
-from quorate.store.types import (
-    Content,
-    Direction,
-    Event,
-    EventKind,
-    KeyValue,
-    Range,
-    RangeOrder,
-    RangeResult,
-    ReadConsistency,
-    WatchRequest,
-)
-
-PAGE: Final = 4096
-"""The most keys that a waiter reads at once to find the one before it."""
+from quorate.store.types import Content, Event, EventKind, KeyValue, WatchRequest
 
 
 class Lock(Claim):
@@ -71,12 +55,10 @@ class Lock(Claim):
         return not place.before
 
     async def _join(self, key: bytes, lease: SharedLease) -> Place:
-        queued = await self._create(key, lease, self._newest(0))
+        queued = await self._create(key, lease)
         if queued.alone:
             return Place(queued.token, (), queued.revision)
-        if queued.found is None:
-            return await self._look(key, queued.token, queued.revision)
-        return await self._place(queued.found, key, queued.token)
+        return await self._look(key, queued.token, queued.revision)
 
     async def _reach(self, key: bytes, place: Place) -> Place:
         while place.before:
@@ -91,49 +73,14 @@ class Lock(Claim):
         comes back, and the lease proves that the waiter's own key exists. Raises LockLost if it
         does not.
         """
-        query = self._newest(token)
-        found = await self._store.range(query, consistency=ReadConsistency.STALE)
-        if found.revision < revision:
-            # After a failover, the new node may be behind the old one.
-            found = await self._store.range(query)
-        return await self._place(found, key, token)
-
-    async def _place(self, found: RangeResult, key: bytes, token: int) -> Place:
-        """Return the position from the newest keys up to this waiter's.
-
-        Raises LockLost if its key is not there.
-        """
-        items, revision = found.items, found.revision
-        if not items or items[0].key != key or items[0].create_revision != token:
+        items, revision = await self._read_queue(Content.KEYS, revision)
+        if not any(each.key == key and each.create_revision == token for each in items):
             raise LockLost("the waiter's lease ended")
-        limit = len(items)
-        while True:
-            before = (each for each in items if each.create_revision < token)
-            last = next(filter(self._is_claim, before), None)
-            if last is not None:
-                return Place(token, (last.key,), revision)
-            if not found.more:
-                return Place(token, (), revision)
-            # Keys of something else are below this name. Read on, in larger steps.
-            limit = min(limit * 8, PAGE)
-            query = msgspec.structs.replace(self._newest(items[-1].create_revision), limit=limit)
-            found = await self._store.range(query)
-            items = found.items
-
-    def _newest(self, token: int) -> Range:
-        """Return a query for the last two keys of the queue, up to the one with this token.
-
-        If `token` is 0, up to the end of the queue.
-        """
-        return Range(
-            start=self._start,
-            end=self._end,
-            limit=2,
-            order=RangeOrder.CREATE_REVISION,
-            direction=Direction.DESCENDING,
-            content=Content.KEYS,
-            max_create_revision=token,
-        )
+        before = (each for each in items if each.create_revision < token and self._is_claim(each))
+        last = max(before, key=lambda each: each.create_revision, default=None)
+        if last is not None:
+            return Place(token, (last.key,), revision)
+        return Place(token, (), revision)
 
     async def _gone(self, key: bytes, revision: int) -> int:
         """Wait until a key that existed at `revision` is deleted. Return when it was."""
@@ -188,10 +135,10 @@ class SharedClaim(Claim):
     async def _join(self, key: bytes, lease: SharedLease) -> Place:
         # The key of this client's last attempt may still be in the queue, but it holds nothing.
         given_up = self._turns.ending()
-        queued = await self._create(key, lease, self._everybody())
+        queued = await self._create(key, lease)
         if queued.alone:
             return Place(queued.token, (), queued.revision)
-        place = await self._place(key, queued.found or await self._store.range(self._everybody()))
+        place = self._place(key, *await self._read_queue(self._content, queued.revision))
         before = tuple(each for each in place.before if each not in given_up)
         return Place(place.token, before, place.revision)
 
@@ -215,7 +162,7 @@ class SharedClaim(Claim):
                 if self._is_enough(place):
                     return place
         except Compacted:
-            return await self._place(key, await self._store.range(self._everybody()))
+            return self._place(key, *await self._read_queue(self._content))
         finally:
             await watch.close()
         raise LockLost("the watch on the queue was closed")
@@ -225,21 +172,17 @@ class SharedClaim(Claim):
         if event.kind is EventKind.DELETE:
             before.pop(event.kv.key, None)
 
-    async def _place(self, key: bytes, found: RangeResult) -> Place:
+    def _place(self, key: bytes, items: list[KeyValue], revision: int) -> Place:
         """Return the position from the whole queue. Raises LockLost if the key is not there."""
-        items = await read_pages(self._store, self._everybody(), found)
         own = next((item for item in items if item.key == key), None)
         if own is None:
             raise LockLost("the waiter's lease ended")
         before = [item for item in items if item.create_revision < own.create_revision]
-        return Place(own.create_revision, self._counted(before), found.revision)
+        return Place(own.create_revision, self._counted(before), revision)
 
     def _counted(self, before: list[KeyValue]) -> tuple[bytes, ...]:
         """Return those of the earlier keys that matter."""
         return tuple(item.key for item in before if self._is_claim(item))
-
-    def _everybody(self) -> Range:
-        return Range(self._start, self._end, content=self._content)
 
 
 @checked
@@ -303,13 +246,13 @@ class Semaphore(SharedClaim):
         if event.kv.key == self._prefix + SIZE and event.kind is EventKind.PUT:
             self._permits = int(event.kv.value)
 
-    async def _place(self, key: bytes, found: RangeResult) -> Place:
-        resized = next((item for item in found.items if item.key == self._prefix + SIZE), None)
+    def _place(self, key: bytes, items: list[KeyValue], revision: int) -> Place:
+        resized = next((item for item in items if item.key == self._prefix + SIZE), None)
         if resized is None:
-            self._check_permits(found.items)
+            self._check_permits(items)
         else:
             self._permits = int(resized.value)
-        return await super()._place(key, found)
+        return super()._place(key, items, revision)
 
     def _check_permits(self, items: Sequence[KeyValue]) -> None:
         """Raise InvalidRequest if the first in the queue has named another number of permits.

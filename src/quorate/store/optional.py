@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from quorate.store.port import Store
-from quorate.store.types import Range, RangeResult
+from quorate.store.types import Range, RangeResult, ReadConsistency
 
 
-def read_page(store: Store, query: Range) -> Awaitable[RangeResult]:
+def read_page(store: Store, query: Range, *, may_be_stale: bool = False) -> Awaitable[RangeResult]:
     """Read one page of a range like `Store.range`, for a caller that does not need its `count`.
 
     If there is `more`, the count may be too low. An engine that has to visit each key to count it
     offers this as `page`, so that a page of a long range costs no more than one of a short range.
     """
+    if may_be_stale and not hasattr(store, "page"):
+        return store.range(query, consistency=ReadConsistency.STALE)
     return getattr(store, "page", store.range)(query)
 
 
