@@ -13,6 +13,9 @@ from tests.engines.virtual_time import VirtualClock, run
 from tests.examples import share_of
 
 from quorate.recipes import RateLimiter
+from quorate.recipes.ephemeral_key import is_member_key
+from quorate.recipes.uses import Use, use_of
+from quorate.store.types import Put, Range
 
 from .virtual_clients import context_on
 
@@ -113,5 +116,68 @@ def test_cancelled_waiters_return_their_tokens_unless_others_wait_behind_them(
         await other.acquire()
         assert round((clock.monotonic() - began) / SECOND) == next_turn
         await asyncio.wait(waiters)
+
+    run(body)
+
+
+def test_idle_limiters_leave_no_keys_and_share_their_leases() -> None:
+    async def body(clock: VirtualClock) -> None:
+        context = context_on(clock)
+        for user in range(100):
+            await RateLimiter(context, f"user-{user}", 1).acquire()
+        assert len({each.lease for each in (await context.store.range(Range())).items}) == 1
+        await asyncio.sleep(65)
+        assert (await context.store.range(Range())).count == 0
+
+    run(body)
+
+
+@pytest.mark.parametrize("seconds", [10, 44, 45, 1000, 86_400])
+def test_the_keys_stay_until_the_bucket_is_full_also_without_their_client(seconds: int) -> None:
+    async def body(clock: VirtualClock) -> None:
+        context = context_on(clock)
+        await RateLimiter(context, "other", 1 / seconds).acquire()
+        await asyncio.sleep(seconds / 3)
+        await RateLimiter(context, "limit", 1 / seconds).acquire()
+        await context.keeper.close()
+        await asyncio.sleep(seconds - 1)
+        assert not await RateLimiter(context_on(clock), "limit", 1 / seconds).try_acquire()
+
+    run(body)
+
+
+def test_a_bucket_that_fills_for_longer_than_any_lease_has_none() -> None:
+    async def body(clock: VirtualClock) -> None:
+        context = context_on(clock)
+        await RateLimiter(context, "limit", 1e-8).acquire()
+        assert {each.lease for each in (await context.store.range(Range())).items} == {0}
+
+    run(body)
+
+
+def test_a_limiter_goes_on_after_its_lease_was_revoked() -> None:
+    async def body(clock: VirtualClock) -> None:
+        context = context_on(clock)
+        limiter = RateLimiter(context, "limit", 1)
+        await limiter.acquire()
+        await context.store.revoke((await context.store.get(b"limit/rate")).lease)
+        assert [await limiter.try_acquire() for _ in range(2)] == [True, False]
+
+    run(body)
+
+
+def test_a_bucket_of_an_earlier_release_counts_and_ends_after_its_next_use() -> None:
+    async def body(clock: VirtualClock) -> None:
+        context, now = context_on(clock), clock.wall()
+        full_at = Put(b"limit/rate", b"%d" % (now + SECOND))
+        await context.store.commit(then=[full_at, Put(b"limit/rate!", b"%d" % now)])
+        limiter = RateLimiter(context, "limit", 1)
+        assert not await limiter.try_acquire()
+        await limiter.acquire()
+        keys = (await context.store.range(Range())).items
+        assert list(map(use_of, keys)) == [Use("limit", "rate limit"), None]
+        assert not any(is_member_key(b"limit/", each) for each in keys)
+        await asyncio.sleep(65)
+        assert (await context.store.range(Range())).count == 0
 
     run(body)

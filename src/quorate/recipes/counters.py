@@ -10,10 +10,10 @@ import asyncio
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from quorate.errors import InvalidRequest, QuorateError, WaitTimeout
+from quorate.errors import InvalidRequest, LeaseNotFound, QuorateError, WaitTimeout
 from quorate.recipes.changes import deadline, in_time, read_key, wait_for_change
 from quorate.recipes.context import ClaimContext
-from quorate.recipes.turns import BucketRead, LocalTurns
+from quorate.recipes.turns import BucketLease, BucketRead, LocalTurns
 from quorate.store.arguments import checked
 from quorate.store.compare import mod_revision
 from quorate.store.port import Store
@@ -25,6 +25,10 @@ READS_MAX: Final = 10_000
 """Of how many rate limits a client remembers the last read."""
 CANCELLED_MAX: Final = 10_000
 """How many cancelled reservations a rate limiter remembers."""
+IDLE_SECONDS: Final = 20
+"""The keys of a rate limit stay at least so long after its bucket is full again."""
+LEASE_USES: Final = 1000
+"""How many writes of rate limits share a lease, whose keys all end in one step."""
 
 
 @checked
@@ -163,6 +167,9 @@ def _key(kind: str, name: str) -> bytes:
 #
 # A cancelled waiter's tokens return only from the end of the line. Those behind it already sleep
 # until their turns, so a new caller would share a turn with the last of them, and exceed the burst.
+#
+# A full bucket needs no keys. So they have a lease that nobody renews or revokes, and that ends
+# well after the bucket is full, by the store's clock.
 
 
 class _Reservation(NamedTuple):
@@ -263,14 +270,33 @@ class RateLimiter:
             wait = max(full_at - self._burst * self._interval - now, 0)
             if not (tokens or returned) or (patience is not None and wait > patience):
                 return (None,)
-            result = await self._store.commit(
-                when=[mod_revision(self._key) == seen],
-                then=[Put(self._key, b"%d" % full_at), Put(written, b"%d" % now)],
-            )
+            lease = await self._lease_for(full_at - now)
+            puts = Put(self._key, b"%d" % full_at, lease), Put(written, b"%d" % now, lease)
+            try:
+                result = await self._store.commit(when=[mod_revision(self._key) == seen], then=puts)
+            except LeaseNotFound:
+                self._turns.bucket_leases.clear()
+                return None
             made = _Reservation(result.revision, follows, tokens, wait)
             return (made,) if result.succeeded else None
 
         return (await self._turns.win(self._key, attempt))[0]
+
+    async def _lease_for(self, filling: int) -> int:
+        """Return a lease that outlasts so many ns, or 0 if the store has none that does."""
+        able = self._store.capabilities
+        if not (able.foreign_leases and able.lease_changes):
+            return 0
+        # A power of two, so that limiters share leases. A lease is used in its first quarter.
+        ttl = 2 << (filling // SECOND + IDLE_SECONDS).bit_length()
+        leases, now = self._turns.bucket_leases, self._clock.monotonic()
+        lease = leases.get(ttl)
+        if lease is None or not lease.uses or lease.usable_until < now:
+            grant = await self._store.grant(ttl)
+            usable = grant.id if grant.ttl >= ttl else 0
+            lease = BucketLease(usable, LEASE_USES, now + ttl * SECOND // 4)
+        leases[ttl] = lease._replace(uses=lease.uses - 1)
+        return lease.id
 
     def _filling(self, found: KeyValue | None, written: KeyValue | None, now: int) -> int:
         """Return how many ns the bucket still needs to be full."""

@@ -19,18 +19,7 @@ from quorate.recipes.turns import LocalTurns
 from quorate.runtime.concurrency.tasks import shielded
 from quorate.store.types import KeyValue
 
-LASTING: Final = frozenset(
-    (
-        b"barrier",
-        b"config",
-        b"counter",
-        b"latch",
-        b"!permits",
-        b"rate",
-        b"rate!",
-        b"ready",
-    )
-)
+LASTING: Final = frozenset((b"barrier", b"config", b"counter", b"latch", b"!permits", b"ready"))
 """The ends of the other recipes' keys without a lease."""
 
 
@@ -46,7 +35,8 @@ def is_member_key(prefix: bytes, item: KeyValue) -> bool:
     """
     name = item.key.removeprefix(prefix)
     is_lock = name == b"%x" % item.lease or name.startswith((READER, WRITER, HOLDER))
-    return not is_lock and b"/" not in name and (item.lease != 0 or name not in LASTING)
+    is_other = name in (b"rate", b"rate!") or (item.lease == 0 and name in LASTING)
+    return not is_lock and not is_other and b"/" not in name
 
 
 class EphemeralKey:

@@ -32,6 +32,14 @@ class BucketRead(NamedTuple):
     read_at: int
 
 
+class BucketLease(NamedTuple):
+    """A lease that nobody renews. It takes `uses` more writes, up to a monotonic time in ns."""
+
+    id: int
+    uses: int
+    usable_until: int
+
+
 class LocalTurns:
     """Makes the tasks of one client take turns when they use the same key for a lock."""
 
@@ -47,6 +55,8 @@ class LocalTurns:
 
         self.buckets: dict[bytes, BucketRead] = {}
         """The last read of each rate limit."""
+        self.bucket_leases: dict[int, BucketLease] = {}
+        """The leases for the keys of rate limits, by their ttl."""
 
     def number(self) -> int:
         """Return a number that is unique within this client."""

@@ -45,7 +45,7 @@ def use_of(item: KeyValue) -> Use | None:
     name, slash, last = key.rpartition(b"/")
     if not slash or not name:
         return None
-    if item.lease:
+    if item.lease and last != b"rate":
         return _ephemeral(name, last, item.lease)
     kind = _SINGLE.get(last)
     return Use(_text(name), kind) if kind else None
@@ -53,6 +53,8 @@ def use_of(item: KeyValue) -> Use | None:
 
 def _ephemeral(name: bytes, last: bytes, lease: int) -> Use | None:
     """Return the recipe of a key that ends with its client's lease."""
+    if last == b"rate!":
+        return None
     if last == b"%x" % lease:
         return Use(_text(name), "lock")
     if last[2:].startswith(b"%x-" % lease) and (kind := _CLAIMS.get(last[:2])):

@@ -178,15 +178,20 @@ def check_limits(
     `drift` is how much faster than true time a clock may run, as a fraction.
     """
     moves: list[_Move] = []
-    clocks = {each.revision: int(each.kv.value) for each in GroundTruth(changes).of(CLOCK_KEY)}
+    early: list[str] = []
+    clocks = {each.revision: each.kv.value for each in GroundTruth(changes).of(CLOCK_KEY)}
     for change in GroundTruth(changes).of(LIMITER_KEY):
-        moves.append(_Move(change, clocks[change.revision], moves[-1] if moves else None))
+        if change.kv.value:
+            moves.append(_Move(change, int(clocks[change.revision]), moves[-1] if moves else None))
+        elif change.at - moves[-1].at < moves[-1].after:
+            early.append(f"the bucket was deleted at {seconds(change.at)}, before it was full")
     told = [grant for grant in grants if grant.outcome is Outcome.OK]
     tried = [grant for grant in grants if grant.outcome is not Outcome.FAILED]
     _find_returnable(moves, tried, drift)
     takings = [move for move in moves if not move.may_be_refund(drift)]
     return first_few(
         chain(
+            early,
             _amounts(moves, takings, told, tried),
             (
                 f"the bucket went from {move.before} to {move.after} at {seconds(move.at)}: "
