@@ -229,7 +229,8 @@ class LeaseKeeper:
         self._granting: WeakValueDictionary[float, SetupLock] = WeakValueDictionary()
         self._spare: dict[float, SharedLease] = {}
         """The unused leases, the least recently used first."""
-        self._is_closed = False
+        self.is_closed = False
+        """Whether it is closed for good, with its client."""
         follow_losses(store, self._give_up_all)
 
     async def lease(self, ttl: float) -> SharedLease:
@@ -237,7 +238,7 @@ class LeaseKeeper:
 
         Raises Unavailable once it is closed for good, which wakes waiters that would start again.
         """
-        if self._is_closed:
+        if self.is_closed:
             raise Unavailable(CLIENT_CLOSED)
         if (lease := self.living(ttl)) is not None:
             return lease
@@ -273,7 +274,7 @@ class LeaseKeeper:
 
         It grants new ones afterwards, unless it is closed `for_good`.
         """
-        self._is_closed |= for_good
+        self.is_closed |= for_good
         leases, self._leases = list(self._leases.values()), {}
         for lease in leases:
             self._give_up(lease)

@@ -9,6 +9,8 @@ The key `<worker's key>!` has a version for each time that the element was taken
 was taken too often is set aside, so that the others get their turn. The key `<worker's key>!due`
 says how long an element waits after a failure. Both end with the element's lease. Where they can't
 (missing rights, workers of older releases), the next worker deletes them.
+
+Idle workers stand in line under `<name>/workers/`, and only the first one watches for elements.
 """
 
 from __future__ import annotations
@@ -16,23 +18,26 @@ from __future__ import annotations
 import asyncio
 import math
 import re
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, NamedTuple, overload
 
 from quorate.errors import (
+    Compacted,
     InvalidRequest,
     LeaseNotFound,
     LockLost,
     OutcomeUnknown,
     PermissionDenied,
     QuorateError,
+    WaitTimeout,
 )
-from quorate.recipes.changes import deadline, in_time, read_range, wait_for_change
+from quorate.recipes.changes import deadline, in_time, read_range
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.leases import RETRY_SECONDS, SECOND, Hold, SharedLease
 from quorate.recipes.queue_backoffs import WaitingSpans
+from quorate.recipes.standby import Standby
 from quorate.runtime.concurrency import backoff as backoffs
 from quorate.runtime.concurrency.tasks import shielded
 from quorate.runtime.interpreter.renamed import deprecated
@@ -44,10 +49,14 @@ from quorate.store.types import (
     CommitResult,
     Content,
     Delete,
+    Event,
+    EventKind,
+    Get,
     KeyValue,
     Operation,
     Put,
     Range,
+    WatchRequest,
     prefix_end,
 )
 
@@ -67,8 +76,10 @@ COUNT: Final = b"!"
 """The end of the key that counts how often an element was taken."""
 DUE: Final = b"!due"
 """The end of the key with the wall time of an element's last failure and its backoff, in ns."""
-PAGE_BYTES: Final = 64 * 1024
-"""After a page with more, scans read only keys: a worker needs one value, and not all."""
+SHORT_SECONDS: Final = 5.0
+"""A `take` with a timeout up to this watches by itself: a place in line costs two writes."""
+LINGER_SECONDS: Final = 0.05
+"""So long a worker watches before it joins the line, which a busy worker then never does."""
 TICK_SECONDS: Final = 0.001
 """Timers are not more exact: a shorter wait would end at once, and be repeated."""
 SWEPT: Final = 32
@@ -133,6 +144,14 @@ class FailedElement(NamedTuple):
 class _Taken(NamedTuple):
     item: KeyValue
     element: Element
+    has_value: bool = True
+
+
+class _Scan(NamedTuple):
+    taken: _Taken | None
+    revision: int
+    due_at: float
+    """When the next backoff ends, by the event loop's clock."""
 
 
 @checked
@@ -166,10 +185,14 @@ class Queue:
                 f"the backoff must be a number of seconds, or 0 for none, not {backoff}"
             )
         self._store, self._keeper, self._turns, self._scope, self._clock, _ = workshop
+        self._context = workshop
         self._name = name
         self._elements = f"{name}/elements/".encode()
         self._claims = f"{name}/claims/".encode()
         self._failed = f"{name}/failed/".encode()
+        self._workers = f"{name}/workers/".encode()
+        self._may_join = True
+        """False once the user's permissions turn out not to cover the line of idle workers."""
         self._ttl = ttl
         self._tries = tries
         self._backoff = backoff
@@ -180,8 +203,6 @@ class Queue:
         """How many elements the last scan has found that were not free."""
         self._waiting = WaitingSpans()
         self._scanning = 0
-        self._has_large: bool | None = None
-        """Whether the last values were large. Until one was read, only one task scans values."""
         """How many tasks look for an element through this object now."""
         self._tried: dict[bytes, float] = {}
         """The last elements that these tasks have tried, and the revision at which each was taken:
@@ -270,48 +291,84 @@ class Queue:
         return result.succeeded
 
     async def _take(self, timeout: float | None) -> _Taken:  # noqa: ASYNC109  as with a lock
-        until, has_turn = deadline(timeout), False
+        until = deadline(timeout)
         what = f"the queue {self._name!r} had no element available"
+        scan = await self._look()
+        if scan.taken is not None:
+            return scan.taken
+        # One idle task of a client waits, so that an element wakes no others.
+        has_waited = not self._turns.begin(self._claims)
+        if has_waited:
+            await in_time(self._turns.enter(self._claims), until, what)
+        # A dead worker must not keep its place for as long as it may keep an element.
+        line = Standby(self._context, self._workers, min(self._ttl, DEFAULT_TTL_SECONDS))
         try:
-            while True:
-                lease = await self._keeper.lease(self._ttl)
-                self._scanning += 1
-                try:
-                    with lease:
-                        taken, began, pause = await self._scan(lease)
-                finally:
-                    self._scanning -= 1
-                if taken is not None:
-                    return taken
-                # One idle task of a client watches, so that an element wakes no others.
-                if not has_turn and not self._turns.begin(self._claims):
-                    await in_time(self._turns.enter(self._claims), until, what)
-                    has_turn = True
-                    continue
-                has_turn = True
-                if lease.proven:
-                    await in_time(self._wait(began, pause), until, what)
+            if has_waited:
+                scan = await self._look()
+            is_long = timeout is None or timeout > SHORT_SECONDS
+            if is_long and scan.taken is None:
+                arrived = None
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(LINGER_SECONDS):
+                        arrived = await self._watch(scan)
+                scan = scan if arrived is None else await self._look(arrived)
+            while scan.taken is None:
+                if is_long and self._may_join:
+                    scan = await self._wait_in_line(line, scan, until, what)
+                if scan.taken is None:
+                    scan = await self._look(await in_time(self._watch(scan), until, what))
+            return scan.taken
         finally:
-            if has_turn:
-                self._turns.exit(self._claims)
+            line.leave()
+            self._turns.exit(self._claims)
 
-    async def _scan(self, lease: SharedLease) -> tuple[_Taken | None, int, float]:
-        """Take the first free element. Also return the revision, and when a backoff ends."""
+    async def _wait_in_line(
+        self, line: Standby, scan: _Scan, until: float | None, what: str
+    ) -> _Scan:
+        """Return the last scan when it has taken an element, or this worker has to watch."""
+        is_first = False
+        try:
+            is_first = await in_time(line.is_first(), until, what)
+            while not is_first and scan.taken is None:
+                is_first = await in_time(line.wait(), until, what)
+                scan = await self._look()
+        except QuorateError as error:
+            if isinstance(error, WaitTimeout) or self._keeper.is_closed:
+                raise
+            # The line only saves requests. A watch needs no write, and outlasts an outage.
+            self._may_join = not isinstance(error, PermissionDenied)
+            line.leave()
+        if not is_first:
+            line.pass_over_first()
+        return scan
+
+    async def _look(self, arrived: Sequence[KeyValue] = ()) -> _Scan:
+        """Take one of the elements that have just arrived, or else the first free one."""
+        revision = arrived[0].mod_revision if arrived else 0
+        while True:
+            lease = await self._keeper.lease(self._ttl)
+            self._scanning += 1
+            try:
+                with lease:
+                    if taken := await self._take_first(list(arrived), lease, {}, revision):
+                        return _Scan(taken, revision, math.inf)
+                    scan = await self._scan(lease)
+            finally:
+                self._scanning -= 1
+            if scan.taken is not None or lease.proven:
+                return scan
+
+    async def _scan(self, lease: SharedLease) -> _Scan:
+        """Take the first free element. It reads only keys, since a worker needs one value."""
         start: bytes | None = self._elements
         taken, began, pause = None, 0, math.inf
         # A power of two, so that tasks which scan together ask the same.
         limit = min(1 << (self._busy + self._scanning + AT_ONCE).bit_length(), SCAN_ELEMENTS)
-        is_first = self._has_large is None
-        content = (
-            Content.KEYS if self._has_large or (is_first and self._scanning > 1) else Content.FULL
-        )
         while start is not None and taken is None:
             now = self._clock.monotonic() / SECOND
             start, skipped_for = self._waiting.skip(start, now)
-            everything = Range(start, prefix_end(self._elements), limit=limit, content=content)
+            everything = Range(start, prefix_end(self._elements), limit, content=Content.KEYS)
             page = await read_page(self._store, everything)
-            if content is Content.FULL and page.items:
-                self._has_large = sum(len(each.value) for each in page.items) > PAGE_BYTES
             began = began or page.revision
             end = page.items[-1].key + b"\x00" if page.more else None
             items = list(filter(self._is_element, page.items))
@@ -331,12 +388,10 @@ class Queue:
                 min(pause, wait, max(skipped_for, TICK_SECONDS)),
                 SCAN_ELEMENTS,
             )
-        if taken is not None and content is Content.KEYS:
-            taken = await self._with_value(taken)
-        return taken, began, pause
+        return _Scan(taken, began, asyncio.get_running_loop().time() + pause)
 
     async def _with_value(self, taken: _Taken) -> _Taken | None:
-        """Read the value of an element that a scan without values has taken."""
+        """Read the value of an element, where the commit that took it could not."""
         try:
             found = await self._store.get(taken.item.key)
         except BaseException:
@@ -345,16 +400,31 @@ class Queue:
         if found is None or found.create_revision != taken.item.create_revision:
             await self._give_back(taken, failed=False)
             return None
-        self._has_large = len(found.value) * SCAN_ELEMENTS > PAGE_BYTES
         taken.element.value = found.value
         return _Taken(found, taken.element)
 
-    async def _wait(self, revision: int, pause: float) -> None:
-        """Wait for an element that is new or returned since `revision`, or for a backoff to end."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None if pause == math.inf else pause):
-                end = prefix_end(self._elements)
-                await wait_for_change(self._store, self._claims, end, revision)
+    async def _watch(self, scan: _Scan) -> list[KeyValue]:
+        """Wait until an element may be free after a scan. Return the new ones, if that is all."""
+        everything = WatchRequest(self._claims, prefix_end(self._elements), scan.revision + 1)
+        watch = self._store.watch(everything)
+        try:
+            with suppress(TimeoutError, Compacted):
+                async with asyncio.timeout_at(None if scan.due_at == math.inf else scan.due_at):
+                    async for batch in watch:
+                        if self._needs_scan(batch.events):
+                            break
+                        put = (each.kv for each in batch.events if each.kind is EventKind.PUT)
+                        if arrived := sorted(filter(self._is_element, put), key=lambda x: x.key):
+                            return arrived[:AT_ONCE]
+        finally:
+            await watch.close()
+        return []
+
+    def _needs_scan(self, events: Sequence[Event]) -> bool:
+        """Return whether a claim has ended without its element, or the other way round."""
+        gone = [each.kv.key for each in events if each.kind is EventKind.DELETE]
+        finished = {self._claim_of(key) for key in gone if key.startswith(self._elements)}
+        return finished != {key for key in gone if _PLACE.fullmatch(key.removeprefix(self._claims))}
 
     async def _read_claims(self, start: bytes, end: bytes | None) -> dict[bytes, KeyValue]:
         """Return the workers' keys, counts and backoffs for a range of elements' keys."""
@@ -448,6 +518,8 @@ class Queue:
                 return None
             if isinstance(taken, QuorateError):
                 raise taken
+            if taken is not None and not taken.has_value:
+                taken = await self._with_value(taken)
             if taken is not None:
                 return taken
         return None
@@ -491,8 +563,10 @@ class Queue:
                     if not token and sent_before:
                         token = await self._token_if_mine(claim, mark, lease)
                     if token:
-                        count = tries[item.key] + 1
-                        return _Taken(item, Element(item.value, claim, token, lease, count))
+                        read = result.results[-1] if result.succeeded else None
+                        full = read if isinstance(read, KeyValue) else item
+                        element = Element(full.value, claim, token, lease, tries[item.key] + 1)
+                        return _Taken(full, element, has_value=full is read or bool(item.value))
                     result = result.results[0] if result.results else result
             except OutcomeUnknown as error:
                 if not lease.proven:
@@ -531,7 +605,9 @@ class Queue:
             )
             take = Put(claim, mark, lease.id), Put(claim + COUNT, b"", self._lease_of(item))
             waited = (Delete(claim + DUE),) if tries[item.key] else ()
-            attempt = (Commit(still_free, (*take, *waited), attempt),)
+            can_read = self._store.capabilities.reads_in_commits
+            read = (Get(item.key),) if can_read and not item.value else ()
+            attempt = (Commit(still_free, (*take, *waited, *read), attempt),)
         return attempt[0]
 
     def _lease_of(self, item: KeyValue) -> int:
@@ -541,8 +617,7 @@ class Queue:
     async def _set_aside(self, item: KeyValue, tries: int) -> None:
         claim = self._claim_of(item.key)
         place = item.key.removeprefix(self._elements)
-        if not item.value:  # the scan may have left it out
-            item = await self._store.get(item.key) or item
+        found = await self._store.get(item.key) or item  # the scan has left out the value
         await self._store.commit(
             when=[
                 version(claim) == 0,
@@ -553,7 +628,7 @@ class Queue:
                 Delete(item.key),
                 Delete(claim + COUNT),
                 Delete(claim + DUE),
-                Put(self._failed + place, item.value, item.lease),
+                Put(self._failed + place, found.value, item.lease),
             ],
         )
 
