@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
@@ -15,6 +16,7 @@ from quorate.recipes.claim import FIRST_PAGE, Claim
 from quorate.recipes.context import ClaimContext
 from quorate.store.types import Put
 
+from .counted import count_calls
 from .virtual_clients import context_on
 
 KINDS: dict[str, Callable[[ClaimContext], Claim]] = {
@@ -70,5 +72,19 @@ def test_a_line_longer_than_a_page_keeps_its_order_among_other_keys() -> None:
 
         await asyncio.gather(*(lead() for _ in range(FIRST_PAGE + 10)))
         assert tokens == sorted(tokens)
+
+    run(body)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_waiter_learns_its_position_when_it_joins(kind: str) -> None:
+    async def body(clock: VirtualClock) -> None:
+        context, calls = context_on(clock), Counter()
+        async with KINDS[kind](context_on(clock)):
+            count_calls(context.store, calls)
+            waiting = asyncio.create_task(KINDS[kind](context).acquire())
+            await asyncio.sleep(1)
+            assert calls == {"commit": 1, "watch": 1}
+        await waiting
 
     run(body)

@@ -41,7 +41,7 @@ from quorate.recipes.leases import Hold, SharedLease
 from quorate.runtime.interpreter.with_blocks import WithBlock, begin_block, own_exit
 from quorate.store.arguments import checked, checked_method
 from quorate.store.compare import create_revision
-from quorate.store.optional import read_page
+from quorate.store.optional import counts_key_by_key, read_page
 from quorate.store.types import (
     Commit,
     Compare,
@@ -52,6 +52,7 @@ from quorate.store.types import (
     KeyValue,
     Put,
     Range,
+    RangeResult,
     prefix_end,
 )
 
@@ -94,10 +95,11 @@ class Place(msgspec.Struct, frozen=True, gc=False):
 
 
 class Queued(msgspec.Struct, frozen=True, gc=False):
-    """A new key in the queue."""
+    """A new key in the queue. `found` is the queue's first page, or None if it must be read."""
 
     token: int
     revision: int
+    found: RangeResult | None = None
     alone: bool = False
     """Whether the queue was empty before."""
 
@@ -130,6 +132,7 @@ class Claim(abc.ABC):
     """The name of this recipe in messages."""
     span: ClassVar[tuple[bytes, bytes]] = (b"0", b"g")
     """Where its keys are below the common prefix: they begin with a hexadecimal number."""
+    _content: ClassVar[Content] = Content.KEYS
 
     def __init__(
         self,
@@ -305,17 +308,20 @@ class Claim(abc.ABC):
         claims = sum(self._is_claim(item) and item.key not in given_up for item in items)
         return claims >= self._capacity(items)
 
-    async def _read_queue(self, content: Content, since: int = 0) -> tuple[list[KeyValue], int]:
+    async def _read_queue(
+        self, content: Content, since: int = 0, found: RangeResult | None = None
+    ) -> tuple[list[KeyValue], int]:
         """Return the keys of the queue, with a few of other things, and the revision at the start.
 
         It jumps over what else is stored below the name, such as a million jobs. A key that comes
         or goes meanwhile may be missing. With `since`, any state from that revision on is enough.
+        `found` is the first page, if the caller has it.
         """
         items: list[KeyValue] = []
         start, limit, began = self._start, FIRST_PAGE, 0
         while start < self._end:
             query = Range(start, self._end, limit, content=content)
-            page = await read_page(self._store, query, may_be_stale=since > 0)
+            page, found = found or await read_page(self._store, query, may_be_stale=since > 0), None
             if page.revision < since:
                 # After a failover, the new node may be behind the old one.
                 page = await read_page(self._store, query)
@@ -456,19 +462,22 @@ class Claim(abc.ABC):
                 return queued
 
     async def _queue_and_look(self, put: Put) -> Queued | None:
-        """Create the key, and learn whether the queue was empty."""
+        """Create the key, and read the queue only if it is not empty."""
         # This fails at the first key, however many there are.
         empty = Compare(
             self._start, CompareTarget.CREATE_REVISION, CompareOperator.EQUAL, 0, self._end
         )
         # The key may exist already, from an attempt whose outcome was unknown.
         join = Commit((create_revision(put.key) == 0,), (put,))
-        result = await self._store.commit(when=[empty], then=[put], otherwise=[join, Get(put.key)])
+        page = Range(self._start, self._end, FIRST_PAGE, content=self._content)
+        look = (Get(put.key),) if counts_key_by_key(self._store) else (Get(put.key), page)
+        result = await self._store.commit(when=[empty], then=[put], otherwise=[join, *look])
         if result.succeeded:
             return Queued(result.revision, result.revision, alone=True)
-        own = result.results[1]
+        own, last = result.results[1], result.results[-1]
         assert isinstance(own, KeyValue)
-        return Queued(own.create_revision, result.revision)
+        found = last if isinstance(last, RangeResult) else None
+        return Queued(own.create_revision, result.revision, found)
 
     async def _queue_first(self, put: Put) -> Queued | None:
         """Create the key. The queue must then be read in another step."""

@@ -33,7 +33,7 @@ from quorate.recipes.held_lock import HeldLock, Ticket
 from quorate.recipes.holders import Block, Holds, ReentrantHolders
 from quorate.recipes.leases import SharedLease
 from quorate.store.arguments import checked
-from quorate.store.types import Content, Event, EventKind, KeyValue, WatchRequest
+from quorate.store.types import Content, Event, EventKind, KeyValue, RangeResult, WatchRequest
 
 
 class Lock(Claim):
@@ -58,7 +58,7 @@ class Lock(Claim):
         queued = await self._create(key, lease)
         if queued.alone:
             return Place(queued.token, (), queued.revision)
-        return await self._look(key, queued.token, queued.revision)
+        return await self._look(key, queued.token, queued.revision, queued.found)
 
     async def _reach(self, key: bytes, place: Place) -> Place:
         while place.before:
@@ -66,14 +66,16 @@ class Lock(Claim):
             place = await self._look(key, place.token, gone_at)
         return place
 
-    async def _look(self, key: bytes, token: int, revision: int) -> Place:
+    async def _look(
+        self, key: bytes, token: int, revision: int, found: RangeResult | None = None
+    ) -> Place:
         """Read the position of this waiter's key, at `revision` or later.
 
         A stale read is enough: create revisions only rise, so a deleted key before this one never
         comes back, and the lease proves that the waiter's own key exists. Raises LockLost if it
         does not.
         """
-        items, revision = await self._read_queue(Content.KEYS, revision)
+        items, revision = await self._read_queue(self._content, revision, found)
         if not any(each.key == key and each.create_revision == token for each in items):
             raise LockLost("the waiter's lease ended")
         before = (each for each in items if each.create_revision < token and self._is_claim(each))
@@ -120,7 +122,6 @@ class SharedClaim(Claim):
 
     part: ClassVar[bytes] = b""
     """The prefix of this lock's keys, under the common prefix."""
-    _content: ClassVar[Content] = Content.KEYS
 
     def _key(self, lease: SharedLease) -> bytes:
         return self._prefix + self.part + b"%x-%x" % (lease.id, self._turns.number())
@@ -138,7 +139,8 @@ class SharedClaim(Claim):
         queued = await self._create(key, lease)
         if queued.alone:
             return Place(queued.token, (), queued.revision)
-        place = self._place(key, *await self._read_queue(self._content, queued.revision))
+        items, revision = await self._read_queue(self._content, queued.revision, queued.found)
+        place = self._place(key, items, revision)
         before = tuple(each for each in place.before if each not in given_up)
         return Place(place.token, before, place.revision)
 

@@ -14,9 +14,14 @@ def read_page(store: Store, query: Range, *, may_be_stale: bool = False) -> Awai
     If there is `more`, the count may be too low. An engine that has to visit each key to count it
     offers this as `page`, so that a page of a long range costs no more than one of a short range.
     """
-    if may_be_stale and not hasattr(store, "page"):
+    if may_be_stale and not counts_key_by_key(store):
         return store.range(query, consistency=ReadConsistency.STALE)
     return getattr(store, "page", store.range)(query)
+
+
+def counts_key_by_key(store: Store) -> bool:
+    """Return whether a `Range`, also in a commit, costs as much as all keys between its bounds."""
+    return hasattr(store, "page")
 
 
 def is_lost(store: Store, revision: int) -> bool:
