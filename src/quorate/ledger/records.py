@@ -39,6 +39,8 @@ NEEDS_VALUES: Final = "quorate.transactions.values:decode"
 to others instead of misreading it."""
 TYPED: Final = b"\xc1"
 """Precedes an encoding with extensions. No MessagePack begins with it."""
+QUEUE: Final = "queue:"
+"""How the target of a message begins that is the place of new elements in a queue."""
 TOPIC: Final = "quorate.topic:"
 KAFKA_TOPIC: Final = "quorate.kafka-topic:"
 """How the targets of batches begin, before `NAME/PARTITION`. No module has these names, so a worker
@@ -225,6 +227,11 @@ def decode_finished(value: bytes) -> Finished:
 def is_batch(part: Part) -> bool:
     """Return whether a part has messages for a topic."""
     return part.kind is PartKind.MESSAGE and part.confirm.startswith((TOPIC, KAFKA_TOPIC))
+
+
+def is_for_queue(part: Part) -> bool:
+    """Return whether a part is a message for a queue."""
+    return part.kind is PartKind.MESSAGE and part.confirm.startswith(QUEUE)
 
 
 def partition_in(part: Part) -> tuple[str, int]:

@@ -39,6 +39,7 @@ from quorate.ledger.records import (
     Transaction,
     encode,
     is_batch,
+    is_for_queue,
     name_key,
     parked_key,
 )
@@ -621,7 +622,7 @@ class Coordinator:
 
 
 def _sequences(ledger: Ledger, group: Sequence[Duty]) -> list[list[Duty]]:
-    """Split duties into sequences. Messages with the same order or partition share one."""
+    """Split duties into sequences. Messages with the same order, partition or queue share one."""
     joined: dict[object, object] = {}
 
     def root(link: object) -> object:
@@ -631,7 +632,8 @@ def _sequences(ledger: Ledger, group: Sequence[Duty]) -> list[list[Duty]]:
 
     for duty in group:
         part = ledger.parts[duty.part]
-        for link in filter(None, (part.order, is_batch(part) and (part.confirm,))):
+        keeps_order = is_batch(part) or is_for_queue(part)
+        for link in filter(None, (part.order, keeps_order and (part.confirm,))):
             joined[root(duty.part)] = root(link)
     sequences: dict[object, list[Duty]] = {}
     for duty in sorted(group) if joined else group:

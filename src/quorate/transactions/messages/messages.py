@@ -5,40 +5,48 @@ A message is a part that is only confirmed. If it has an order, it waits for its
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections.abc import Collection, Mapping, Sequence
-from typing import Final
 
-from quorate.errors import InvalidRequest
-from quorate.ledger.records import TOPIC, Part, PartKind, is_batch, lane_key, part_key, partition_in
+from quorate.errors import InvalidRequest, OutcomeUnknown, Unavailable
+from quorate.ledger.records import (
+    QUEUE,
+    TOPIC,
+    Part,
+    PartKind,
+    encode,
+    is_batch,
+    is_for_queue,
+    lane_key,
+    part_key,
+    partition_in,
+)
 from quorate.protocol.commit import PartState
 from quorate.recipes.queues import Queue
-from quorate.recipes.turns import LocalTurns
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.compare import version
-from quorate.store.optional import read_page
 from quorate.store.port import Store
 from quorate.store.transaction_keys import HOLD
 from quorate.store.types import (
     Commit,
     Compare,
-    CompareOperator,
-    CompareTarget,
     Delete,
     Operation,
     Put,
     Range,
     prefix_end,
+    to_bytes,
 )
 from quorate.transactions.call import Call, DetailedCall
 from quorate.transactions.encoding import values
-from quorate.transactions.messages.lanes import Lanes
+from quorate.transactions.messages.lanes import RETRY_SECONDS, Lanes
 from quorate.transactions.messages.topic_relay import TopicRelay
 from quorate.transactions.steps.caller import Caller, check_timeout, target_of
 from quorate.transactions.steps.functions import Function, check_calls, parameters_of
 from quorate.transactions.steps.services import as_sent
 
-QUEUE: Final = "queue:"
-"""How the target of a message begins that is the place of new elements in a queue."""
+logger: logging.Logger = logging.getLogger("quorate.transactions")
 
 
 def message_to(
@@ -67,6 +75,23 @@ def message_to(
     )
 
 
+def element_of(message: Part, revision: int) -> tuple[Compare, Put]:
+    """Return the condition and the write that add a message to its queue.
+
+    Elements are numbered by revision. One at which the caller has written something else is no
+    other producer's, so there is no race to lose. Only etcd and earlier releases guess their
+    numbers, and may have taken it.
+    """
+    place, value = _place_and_value(message)
+    key = place + b"%016x" % revision
+    return version(key) == 0, Put(key, value)
+
+
+def _place_and_value(message: Part) -> tuple[bytes, bytes]:
+    (value,) = values.decode(message.arguments)
+    return message.confirm.removeprefix(QUEUE).encode(), to_bytes(value)
+
+
 class Messages:
     """Sends the messages of one client's transactions."""
 
@@ -75,7 +100,6 @@ class Messages:
         self._store = store
         self._caller = caller
         self._lanes = Lanes(store, scope)
-        self._turns = LocalTurns()
 
     def permission_checks(self, parts: Collection[Part]) -> list[Operation]:
         """Return what makes the store refuse the decision unless the user may send them.
@@ -84,9 +108,7 @@ class Messages:
         branches of a commit, so this is a branch that never runs.
         """
         places = dict.fromkeys(
-            part.confirm.removeprefix(QUEUE).encode()
-            for part in parts
-            if part.kind is PartKind.MESSAGE and part.confirm.startswith(QUEUE)
+            part.confirm.removeprefix(QUEUE).encode() for part in parts if is_for_queue(part)
         )
         topics = dict.fromkeys(
             b"topics/%b/" % partition_in(part)[0].encode()
@@ -114,8 +136,8 @@ class Messages:
         key = lane_key(part.order, call.transaction, call.part)
         if part.order and not await self._lanes.turn(part.order, key):
             return
-        if part.confirm.startswith(QUEUE):
-            await self._enqueue(part.confirm.removeprefix(QUEUE).encode(), call, part)
+        if is_for_queue(part):
+            await self._enqueue(call, part)
         elif is_batch(part):
             await self.topics.send(call, part)
         else:
@@ -123,27 +145,23 @@ class Messages:
         if part.order:
             await self._store.delete(key)
 
-    async def _enqueue(self, place: bytes, call: Call, part: Part) -> None:
+    async def _enqueue(self, call: Call, part: Part) -> None:
         """Put an element into a queue and delete the part in one step, so that it happens once."""
-        (value,) = values.decode(part.arguments)
-        text = value.encode() if isinstance(value, str) else value
         if not self._store.capabilities.range_compare:  # ZooKeeper: after a crash it may do so
-            await self._store.enqueue(place, text)
+            await self._store.enqueue(*_place_and_value(part))
             return
-        end, record = prefix_end(place), part_key(call.transaction, call.part)
-
-        async def attempt() -> bool | None:
-            if await self._store.get(record) is None:
-                return True
-            order = (await read_page(self._store, Range(place, end, 1))).revision + 1
-            key = place + b"%016x" % order
-            # Only newer elements have keys from this one on, so the others are not visited.
-            operator, target = CompareOperator.LESS, CompareTarget.CREATE_REVISION
-            none_newer = Compare(key, target, operator, order, end=end)
-            result = await self._store.commit(
-                when=[none_newer, version(record) > 0],
-                then=[Put(key, text), Delete(record)],
-            )
-            return result.succeeded or None
-
-        await self._turns.win(place, attempt)
+        record = part_key(call.transaction, call.part)
+        unsent = version(record) > 0
+        while True:
+            try:
+                reserved = await self._store.commit(when=[unsent], then=[Put(record, encode(part))])
+                if not reserved.succeeded:
+                    return
+                free, put = element_of(part, reserved.revision)
+                sent = await self._store.commit(when=[unsent, free], then=[put, Delete(record)])
+                if sent.succeeded:
+                    return
+            except (OutcomeUnknown, Unavailable) as error:
+                # The caller would note the error in the part, and so bring a sent one back.
+                logger.warning("a message for a queue is waiting for the store: %s", error)
+                await asyncio.sleep(RETRY_SECONDS)

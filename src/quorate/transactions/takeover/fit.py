@@ -13,7 +13,7 @@ from quorate.errors import InvalidRequest, LimitExceeded
 from quorate.ledger import history
 from quorate.ledger.duties import left
 from quorate.ledger.ledger import Ledger
-from quorate.ledger.records import Part, PartKind, is_batch
+from quorate.ledger.records import QUEUE, Part, PartKind, is_batch
 from quorate.ledger.redaction import described, is_url, redacted, shown_url
 from quorate.protocol.commit import PartState, Phase
 from quorate.store.clock import store_time
@@ -24,7 +24,6 @@ from quorate.transactions.coordination.results import decode_outcome
 from quorate.transactions.encoding import values
 from quorate.transactions.enlisting.engines import Engines
 from quorate.transactions.info import Misfit
-from quorate.transactions.messages.messages import QUEUE
 from quorate.transactions.messages.topic_relay import TopicRelay
 from quorate.transactions.steps import functions
 from quorate.transactions.steps.services import Services
