@@ -30,6 +30,14 @@ def left(phase: Phase, ledger: Ledger) -> list[list[Duty]]:
     return groups
 
 
+def deciding_part(ledger: Ledger) -> int | None:
+    """Return the part whose database has to be asked whether the transaction is committed.
+
+    While there is one, nobody may undo the transaction, although its key says that it is open.
+    """
+    return next((n for n, part in ledger.parts.items() if part.kind is PartKind.DECIDING), None)
+
+
 def holds_locks(ledger: Ledger) -> bool:
     """Return whether others may wait for rows that a transaction has changed."""
     return any(
@@ -41,6 +49,8 @@ def holds_locks(ledger: Ledger) -> bool:
 def _acts(part: Part, *, undo: bool) -> bool:
     if part.kind is PartKind.MESSAGE:
         return not undo
+    if part.kind is PartKind.DECIDING:
+        return undo
     if part.kind in {PartKind.UNDOABLE, PartKind.ROWS}:
         return undo and part.kind is PartKind.UNDOABLE
     return part.kind is not PartKind.CALL or bool(part.undo if undo else part.confirm)

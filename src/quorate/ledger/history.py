@@ -16,7 +16,7 @@ from quorate.errors import InvalidRequest, PermissionDenied, QuorateError
 from quorate.ledger import legacy, records
 from quorate.ledger.branches import is_own
 from quorate.ledger.ledger import Ledger
-from quorate.ledger.records import Finished, Named, PartKind, encode
+from quorate.ledger.records import Finished, Named, Part, PartKind, encode
 from quorate.ledger.redaction import redacted
 from quorate.protocol.commit import Phase
 from quorate.store import transaction_keys
@@ -83,7 +83,7 @@ def final_changes(store: Store, ledger: Ledger, phase: Phase, now_ms: int) -> li
         summary.error,
         summary.result if committed else b"",
         ledger.transaction.planned,
-        tuple((number, part.kind, _shown(part.action or part.confirm)) for number, part in parts),
+        tuple((number, _kind(part), _shown(part.action or part.confirm)) for number, part in parts),
     )
     changes: list[Operation] = [
         Put(records.outcome_key(name, identifier), encode(finished)),
@@ -96,6 +96,11 @@ def final_changes(store: Store, ledger: Ledger, phase: Phase, now_ms: int) -> li
     if name and not committed:
         changes.append(Delete(records.name_key(name)))
     return changes
+
+
+def _kind(part: Part) -> PartKind:
+    """Return a kind that earlier releases can read."""
+    return PartKind.TWO_PHASE if part.kind is PartKind.DECIDING else part.kind
 
 
 def _shown(target: str) -> str:

@@ -285,9 +285,9 @@ class Ledger:
         """Return the keys that have to be deleted one by one."""
         keys = [key for part in self.parts.values() for key in row_keys(part.rows)]
         keys += [
-            lane_key(part.order, self.id, number)
+            lane_key(order, self.id, number)
             for number, part in self.parts.items()
-            if part.order
+            for order in filter(None, (part.order, *part.lanes))
         ]
         if not self._store.capabilities.range_deletes:
             keys += [part_key(self.id, number) for number in (*self.parts, SUMMARY)]

@@ -60,6 +60,11 @@ class PartKind(enum.IntEnum):
     """Nobody. It has the further locked rows of the part before it."""
     MESSAGE = 3
     """Nobody before the commit. Then it is sent."""
+    DECIDING = 5
+    """A database whose own commit decides the transaction. With the decision, it is TWO_PHASE.
+
+    Earlier releases can't decode this kind, so none of their workers, nodes and commands takes the
+    transaction for one that may be undone."""
 
 
 class Transaction(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -155,6 +160,8 @@ class Part(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The places of the targets for which the process that recorded it had a `Service`."""
     origin: str = ""
     """In the summary: the id of the store that began the transaction, if this one is a copy."""
+    lanes: tuple[str, ...] = ()
+    """Of a deciding part: the lanes of the keys that its `arguments` will write."""
 
     @property
     def targets(self) -> tuple[str, str, str]:

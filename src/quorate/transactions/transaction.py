@@ -32,7 +32,7 @@ from quorate.errors import (
 from quorate.ledger.action import Action
 from quorate.ledger.records import Part, PartKind, lane_key
 from quorate.ledger.redaction import described
-from quorate.protocol.commit import PartState, latest
+from quorate.protocol.commit import PartState, Phase, latest
 from quorate.recipes.counters import Counter
 from quorate.recipes.queues import Queue
 from quorate.runtime.concurrency.tasks import TaskScope, ended, shielded
@@ -49,6 +49,8 @@ from quorate.transactions.call import Call
 from quorate.transactions.call import Operation as Purpose
 from quorate.transactions.coordination import results
 from quorate.transactions.coordination.coordinator import Coordinator
+from quorate.transactions.coordination.last_participant import LastParticipant, doubt_about
+from quorate.transactions.coordination.store_writes import StoreWrites, as_bytes
 from quorate.transactions.current import enter, open_transaction
 from quorate.transactions.dependencies import check_not_in_dependency
 from quorate.transactions.encoding import values
@@ -86,6 +88,7 @@ if TYPE_CHECKING:
 
     from quorate.sql.client.database import Database, Transaction
 
+Answer = TypeVar("Answer")
 SessionT = TypeVar("SessionT", bound="Session")
 AsyncSessionT = TypeVar("AsyncSessionT", bound="AsyncSession")
 
@@ -116,6 +119,7 @@ class TransactionContext(NamedTuple):
     branches: Branches
     undoable: UndoableBranches
     messages: Messages
+    last_participant: LastParticipant
     files: Callable[[], lazy.Files]
     scope: TaskScope
     clock: Clock
@@ -149,6 +153,7 @@ class DistributedTransaction:
         self._latest: tuple[int, ...] = ()
         self._conditions: list[Compare] = []
         self._changes: list[Operation] = []
+        self._keys: set[bytes] = set()
         self._files: lazy.FileTransaction | None = None
         self._counters: dict[Counter, int] = {}
         self._outbox = Outbox(context.store, self._ledger, context.messages.topics.producers)
@@ -365,8 +370,8 @@ class DistributedTransaction:
         | a Django database alias | its connection, on which the block's queries run |
         | `client.database(...)` | a transaction on that database |
 
-        PostgreSQL, MariaDB and MySQL use two-phase commit, so don't commit yourself. Raises
-        ConfigurationError if the database does not support that.
+        PostgreSQL, MariaDB and MySQL commit with the transaction, so don't commit yourself. Raises
+        ConfigurationError for other databases.
 
         With `undo`, which also works for SQLite, local commits take effect immediately, so the
         database holds no locks while the block runs. If the transaction is undone, these changes
@@ -494,12 +499,14 @@ class DistributedTransaction:
     def put(self, key: bytes | str, value: bytes | str) -> None:
         """Write a key of `client.kv`, atomically with the commit."""
         self._check_open()
-        self._change(Put(_as_bytes(key), _as_bytes(value)))
+        self._keys.add(as_bytes(key))
+        self._change(Put(as_bytes(key), as_bytes(value)))
 
     def delete(self, key: bytes | str) -> None:
         """Delete a key of `client.kv`, atomically with the commit."""
         self._check_open()
-        self._change(Delete(_as_bytes(key)))
+        self._keys.add(as_bytes(key))
+        self._change(Delete(as_bytes(key)))
 
     @property
     def files(self) -> lazy.FileTransaction:
@@ -673,7 +680,9 @@ class DistributedTransaction:
             await ended(task)
         await self._coordinator.settle(ledger)
         if (cause := cause or error) is None:
-            cause = error = await self._coordinator.decide(ledger, self._commit)
+            cause = error = await self._coordinator.decide(ledger, self._commit) or doubt_about(
+                ledger
+            )
         else:
             await self._coordinator.refuse(ledger, cause)
         if not decided.done():
@@ -684,9 +693,10 @@ class DistributedTransaction:
             await self._context.undoable.roll_back(self.id)
             if self._files is not None and not getattr(error, "may_have_happened", False):
                 await self._files.give_up()
+        await self._context.last_participant.settle(ledger)
         await self._coordinator.end(ledger, messages=False)
         await self._context.branches.leave(ledger)
-        if cause is None:
+        if cause is None or ledger.transaction.phase is Phase.COMMITTING:
             self._context.undoable.forget(ledger)
             if not ledger.is_over:  # only messages are left
                 self._coordinator.in_background(self._coordinator.end(ledger), "messages")
@@ -752,7 +762,13 @@ class DistributedTransaction:
                 self._context.branches.commit_alone(self.id, number, self._seconds_left)
             )
             return
-        await self._vote(self._prepare())
+        last, writes = self._context.last_participant, self._store_writes()
+        deciding = await self._vote(last.choose(ledger, writes, self._seconds_left))
+        await self._vote(self._prepare(but=deciding))
+        if deciding is not None:
+            await last.record(ledger, deciding, writes)
+            await self._vote(last.commit(ledger, deciding, self._seconds_left))
+            return
         try:
             if ledger.parts or wants_store:
                 await self._decide()
@@ -769,10 +785,10 @@ class DistributedTransaction:
     def _seconds_left(self) -> float:
         return VOTE_SECONDS if self._limit is None else self._limit.seconds_left
 
-    async def _vote(self, voting: Awaitable[None]) -> None:
+    async def _vote(self, voting: Awaitable[Answer]) -> Answer:
         """Raise TimeoutError for a refusal that the transaction's timeout has caused."""
         try:
-            await voting
+            return await voting
         except BranchRefused as refusal:
             if self._timeout is not None and self._seconds_left <= 0:
                 self._expire(self._timeout)
@@ -806,26 +822,17 @@ class DistributedTransaction:
             return 0
         return self._ledger.written_at
 
-    async def _prepare(self) -> None:
-        """Ask all databases whether they can commit. Raises what prevents it."""
-        branches = [
-            number for number, part in self._ledger.parts.items() if part.kind is PartKind.TWO_PHASE
-        ]
-        if not branches:
-            return
-        await self._coordinator.record(self._ledger)
-        seconds = self._seconds_left
-        preparing = (self._context.branches.prepare(self.id, each, seconds) for each in branches)
-        marks = await asyncio.gather(*preparing, return_exceptions=True)
-        for number, mark in zip(branches, marks, strict=True):
-            if isinstance(mark, BaseException):
-                continue  # the other votes count: a branch that has ended needs no rollback
-            part = self._ledger.parts[number]
-            state = PartState.ENDED if mark is None else PartState.DONE
-            self._ledger.note(number, msgspec.structs.replace(part, state=state, mark=mark or ""))
-        for mark in marks:
-            if isinstance(mark, BaseException):
-                raise mark
+    async def _prepare(self, *, but: int | None) -> None:
+        """Ask the databases whether they can commit. Raises what prevents it."""
+        parts = self._ledger.parts.items()
+        if branches := [n for n, part in parts if part.kind is PartKind.TWO_PHASE and n != but]:
+            await self._coordinator.record(self._ledger)
+            await self._context.branches.prepare(self._ledger, branches, self._seconds_left)
+
+    def _store_writes(self) -> StoreWrites:
+        checks = self._context.messages.permission_checks(self._ledger.parts.values())
+        conditional = bool(self._conditions), bool(self._counters), self._files is not None
+        return StoreWrites(self._changes, self._keys, checks, *conditional)
 
     def _unfinished_work(self) -> Exception | None:
         """Return why a body that has raised no error can't commit, or None."""
@@ -855,10 +862,3 @@ def current_transaction() -> DistributedTransaction | None:
     """
     transaction: DistributedTransaction | None = open_transaction()
     return transaction
-
-
-def _as_bytes(text: bytes | str) -> bytes:
-    given: object = text
-    if isinstance(given, bytearray | memoryview):  # it may change before the commit
-        return bytes(given)
-    return text.encode() if isinstance(text, str) else text

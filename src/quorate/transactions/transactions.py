@@ -21,6 +21,7 @@ from quorate.streams.client.streams import Streams
 from quorate.transactions import lazy
 from quorate.transactions.coordination.coordinator import STORE_PAUSE_SECONDS, Coordinator, EndPart
 from quorate.transactions.coordination.inspection import Inspection
+from quorate.transactions.coordination.last_participant import LastParticipant
 from quorate.transactions.enlisting.branches import Branches
 from quorate.transactions.enlisting.engines import Engines
 from quorate.transactions.enlisting.undoable import UndoableBranches
@@ -79,6 +80,7 @@ class Transactions:
         enders: dict[PartKind, EndPart] = {
             PartKind.CALL: caller.end,
             PartKind.TWO_PHASE: branches.end,
+            PartKind.DECIDING: branches.end,
             PartKind.UNDOABLE: undoable.undo,
             PartKind.MESSAGE: messages.send,
         }
@@ -93,6 +95,7 @@ class Transactions:
             branches,
             undoable,
             messages,
+            LastParticipant(context.store, coordinator, branches, engines, randomness),
             files,
             context.scope,
             context.clock,
@@ -184,7 +187,7 @@ class Transactions:
         """Cancel a transaction, by its id or name. Return False if it has already committed.
 
         Running steps are not interrupted, but no new ones start. Use `result` to wait for the undo.
-        Raises TransactionMissing.
+        Raises TransactionMissing, and InvalidRequest while its database may be committing it.
         """
         return await self._repairs.cancel(transaction)
 

@@ -343,9 +343,13 @@ def test_servers_without_two_phase_commit_are_named(name: str) -> None:
     server = PostgreSql()
     server.start("-c", "max_prepared_transactions=0")
     refusing = create_engine(f"postgresql+psycopg://{server.address}")
+
+    async def prepare() -> None:
+        await (await open_branch(refusing, name)).prepare(60)
+
     try:
-        with pytest.raises(ConfigurationError, match="max_prepared_transactions"):
-            asyncio.run(open_branch(refusing, name))
+        with pytest.raises(BranchRefused, match="max_prepared_transactions"):
+            asyncio.run(prepare())
     finally:
         refusing.dispose()
         server.remove()

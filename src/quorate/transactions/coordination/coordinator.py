@@ -29,7 +29,7 @@ from quorate.errors import (
 )
 from quorate.ledger import history
 from quorate.ledger.action import Action
-from quorate.ledger.duties import PROCESS_ENDED, left
+from quorate.ledger.duties import PROCESS_ENDED, deciding_part, left
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.owner import Owner
 from quorate.ledger.records import (
@@ -515,7 +515,8 @@ class Coordinator:
                 _report_late_steps(lost, () if outcome or rest.parts else unsure.values())
                 return
             record = found.transaction
-            if record.phase is Phase.OPEN and not record.planned and record.owner in lost.owners:
+            may_commit = record.planned or deciding_part(found)
+            if record.phase is Phase.OPEN and not may_commit and record.owner in lost.owners:
                 # It was a write of this process, whose answer nobody had waited for.
                 found.transaction = replace(record, phase=Phase.UNDOING)
             if found.transaction.phase is Phase.UNDOING:

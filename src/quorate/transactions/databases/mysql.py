@@ -52,6 +52,7 @@ STORAGE: Final = (
     "WHERE t.table_schema = COALESCE(NULLIF(%s, ''), DATABASE()) AND t.table_name = %s"
 )
 BACKSLASHES: Final = "SELECT INSTR(@@sql_mode, 'NO_BACKSLASH_ESCAPES') = 0"
+DUPLICATE_KEY: Final = 1062
 NO_SUCH_TABLE: Final = 1146
 IS_READ_ONLY: Final = "CONCAT(@@read_only) NOT IN ('0', 'OFF')"
 SERVER_IS_READ_ONLY: Final = frozenset({1290, 1836})
@@ -103,15 +104,20 @@ class MySqlParticipant(Participant):
     def _begin(self, connection: Connection) -> None:
         _control(connection, f"XA START {self._xid}")
 
+    def _add_proof(self, connection: Connection, seconds: float) -> str:
+        proof = _insert_proof(self.name, self._setup.database)
+        if _is_replica(connection) or _if_allowed(connection, proof) is None:
+            return ""
+        _control(connection, f"DO GET_LOCK('{self.name}', 0)")
+        return f"{_digest(self.name)}:1"
+
     def _prepare(self, connection: Connection, seconds: float) -> Vote:
-        key = _digest(self.name)
-        table = "`" + self._setup.database.replace("`", "``") + "`.quorate_branches"
-        mark = f"{key}:1"
+        mark = f"{_digest(self.name)}:1"
         asked = f"SELECT GET_LOCK('{self.name}', 0), {IS_READ_ONLY}"
         if _control(connection, asked)[0][1] and not _has_written(connection):
             return self._end_on_replica(connection, seconds)
         try:
-            _control(connection, f"INSERT INTO {table} (connection, committed) VALUES ('{key}', 1)")
+            _control(connection, _insert_proof(self.name, self._setup.database))
         except Exception as error:
             if _code(error) in SERVER_IS_READ_ONLY:
                 return self._end_on_replica(connection, seconds)
@@ -133,6 +139,8 @@ class MySqlParticipant(Participant):
     def _commit_alone(self, connection: Connection, seconds: float) -> None:
         _control(connection, f"XA END {self._xid}")
         _control(connection, f"XA COMMIT {self._xid} ONE PHASE")
+        if self._has_proof:
+            _control(connection, f"DO RELEASE_LOCK('{self.name}')")
 
     def _commit(self, connection: Connection) -> None:
         _control(connection, f"XA COMMIT {self._xid}")
@@ -150,8 +158,13 @@ class MySqlParticipant(Participant):
                 "convert the tables to InnoDB",
                 self.name,
             )
-        if is_prepared:
+        if is_prepared or self._has_proof:
             _control(connection, f"DO RELEASE_LOCK('{self.name}')")
+
+
+def _insert_proof(name: str, database: str) -> str:
+    table = "`" + database.replace("`", "``") + "`.quorate_branches"
+    return f"INSERT INTO {table} (connection, committed) VALUES ('{_digest(name)}', 1)"
 
 
 def _has_written(connection: Connection) -> bool:
@@ -226,6 +239,23 @@ def roll_back_prepared(connection: Connection, name: str) -> None:
     if _end_holder(connection, name):
         raise _in_use(name)
     _end_if_there(connection, "ROLLBACK", name)
+
+
+def has_committed(connection: Connection, name: str, mark: str) -> bool:
+    """Return whether a branch with a proof has committed. If not, it never will."""
+    del mark  # the name is enough
+    roll_back_prepared(connection, name)  # it ends the connection that has the branch
+    # Unlike a query, an insert waits for a commit that is under way.
+    _control(connection, "BEGIN")
+    try:
+        _control(connection, _insert_proof(name, _database(connection)))
+    except Exception as error:
+        if _code(error) != DUPLICATE_KEY:
+            raise
+        return True
+    finally:
+        _control(connection, "ROLLBACK")
+    return False
 
 
 def prepared_names(connection: Connection) -> list[str]:

@@ -45,6 +45,8 @@ class Setup(ABC):
 
     begin_seconds: float = ANSWER_SECONDS
     """How long the beginning of a branch may take."""
+    can_prepare: bool = True
+    """Whether the server has prepared transactions."""
     is_outdated: bool = False
     """Whether a branch has found that it must be asked again."""
 
@@ -83,6 +85,8 @@ class Participant(ABC):
         self.limits_lock_waits = False
         """Whether it may be in a deadlock that spans databases, which nothing else would end."""
         self.session = ServerSession()
+        self._has_proof = False
+        """Whether its commit in one phase decides a whole transaction."""
         self._savepoints = Savepoints()
         self._observed: str | None = None
         """The statement that is on its way from SQLAlchemy or Django to the driver."""
@@ -118,6 +122,16 @@ class Participant(ABC):
         vote = self._prepare(connection, seconds)
         self.state = State.PREPARED if vote.prepared else State.ENDED
         return vote
+
+    def add_proof(self, connection: Connection, seconds: float) -> str:
+        """Insert the row by which `commit_alone` shows to others. Raises BranchRefused.
+
+        Return the mark for `has_committed`, or an empty text if the branch can't have such a row.
+        """
+        self._check_usable(connection)
+        mark = self._add_proof(connection, seconds)
+        self._has_proof = bool(mark)
+        return mark
 
     def commit_alone(self, connection: Connection, seconds: float) -> None:
         """Commit the open branch in one phase. Raises BranchRefused, and OutcomeUnknown."""
@@ -247,6 +261,10 @@ class Participant(ABC):
     def _check(self, connection: Connection, statement: str) -> None:
         """Do what needs the server before a statement of SQLAlchemy or Django."""
         del connection, statement
+
+    def _add_proof(self, connection: Connection, seconds: float) -> str:
+        del connection, seconds
+        return ""
 
     @abstractmethod
     def _statements_in(self, text: str) -> Iterable[Iterator[Token]]: ...

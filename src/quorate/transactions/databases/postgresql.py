@@ -17,7 +17,7 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from sqlalchemy import Connection
 
@@ -25,7 +25,6 @@ from quorate.errors import (
     BranchInUse,
     BranchLost,
     BranchRefused,
-    ConfigurationError,
     InvalidRequest,
 )
 from quorate.sql.lexer import Token
@@ -49,6 +48,11 @@ ASYNCHRONOUS_STANDBY: Final = (
     "SELECT 1 FROM pg_stat_replication WHERE current_setting('synchronous_standby_names') = ''"
 )
 STARTED: Final = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint::text"
+DURABLE: Final = (
+    "SELECT set_config('synchronous_commit', 'on', true) "
+    "WHERE current_setting('synchronous_commit') = 'off'"
+)
+"""A commit that decides about other parts must outlast a crash of the server."""
 POOLED_LOCK_SECONDS: Final = 30
 """How long a branch behind a pooler waits for a lock, unless the server sets a limit.
 
@@ -89,6 +93,18 @@ class PostgresSetup(Setup):
     def participant(self, name: str) -> Participant:
         """Return a branch that has not begun."""
         return PostgresParticipant(name, self)
+
+
+class _Found(NamedTuple):
+    """What the server says of a branch at its end."""
+
+    xid: str
+    started: str
+    role: str
+    is_standby: bool
+    is_read_only: bool
+    schema: str
+    """That of `quorate_branches`, if the branch may write to it."""
 
 
 class PostgresParticipant(Participant):
@@ -163,8 +179,8 @@ class PostgresParticipant(Participant):
     def _is_in_transaction(self, connection: Connection) -> bool:
         return self._driver.is_in_transaction
 
-    def _prepare(self, connection: Connection, seconds: float) -> Vote:
-        setup, driver = self._setup, self._driver
+    def _inspect(self, seconds: float) -> _Found:
+        setup = self._setup
         # By this lock, `roll_back_prepared` finds a session that may still prepare the branch.
         xid, started, role, is_standby, is_read_only, has_table, *_ = self._ask(
             f"pg_current_xact_id_if_assigned()::text, {STARTED}, current_setting('role'), "
@@ -174,31 +190,59 @@ class PostgresParticipant(Participant):
             seconds,
         )
         setup.is_outdated |= setup.is_standby and not is_standby
-        if is_standby:  # it can't prepare, and has nothing that a writer would wait for
-            self._commit_alone(connection, seconds)
-            return Vote(prepared=False, mark="")
+        setup.is_outdated |= bool(setup.table) and not has_table
+        schema = setup.schema if has_table and not is_read_only else ""
+        return _Found(xid or "", started, role, is_standby, is_read_only, schema)
+
+    def _proof_statements(self, role: str, schema: str) -> list[str]:
         statements = []
-        if role != setup.role:
+        if role != self._setup.role:
             # Only the role that has prepared it may end it. Deferred triggers need the program's.
             statements += [
                 "SET CONSTRAINTS ALL IMMEDIATE",
-                f"SET LOCAL role = {_literal(setup.role)}",
+                f"SET LOCAL role = {_literal(self._setup.role)}",
             ]
-        schema = setup.schema if xid and has_table and not is_read_only else ""
         if schema:
             statements.append(f"INSERT INTO {_table(schema)} (branch) VALUES ('{self.name}')")
+        return statements
+
+    def _execute_with_proof(self, statements: Sequence[str]) -> None:
+        try:
+            self._driver.execute("; ".join(statements))
+        except Exception as error:
+            self._setup.is_outdated |= is_state(error, NO_TABLE)
+            raise
+
+    def _add_proof(self, connection: Connection, seconds: float) -> str:
+        found = self._inspect(seconds)
+        if not found.schema:
+            return ""
+        self._execute_with_proof([*self._proof_statements(found.role, found.schema), DURABLE])
+        return f"{found.xid}/{found.started}/{found.schema}"
+
+    def _prepare(self, connection: Connection, seconds: float) -> Vote:
+        setup, driver = self._setup, self._driver
+        xid, started, role, is_standby, is_read_only, schema = self._inspect(seconds)
+        # It can't prepare, and has nothing that a writer would wait for.
+        if is_standby or (is_read_only and not xid and not setup.can_prepare):
+            self._commit_alone(connection, seconds)
+            return Vote(prepared=False, mark="")
+        if not setup.can_prepare:
+            setup.is_outdated = True
+            raise BranchRefused(
+                f"the branch {self.name} can't write to the table quorate_branches, which it needs "
+                "since max_prepared_transactions is 0: grant the user CREATE on a schema, or "
+                "SELECT, INSERT and DELETE on that table"
+            )
+        schema = schema if xid else ""
+        statements = self._proof_statements(role, schema)
         statements.append(f"PREPARE TRANSACTION '{self.name}'")
         if setup.is_pooled and driver.can_commit_and_execute:
             # Else the pooler gives the session to one more client that waits for this branch.
             statements.append("BEGIN")
             self._keeps_session = True
-        setup.is_outdated |= bool(setup.table) and not has_table
         self.may_be_prepared = True
-        try:
-            driver.execute("; ".join(statements))
-        except Exception as error:
-            setup.is_outdated |= is_state(error, NO_TABLE)
-            raise
+        self._execute_with_proof(statements)
         return Vote(prepared=True, mark=f"{xid}/{started}/{schema}" if xid else "")
 
     def _ask(self, columns: str, seconds: float) -> Sequence[Any]:
@@ -210,12 +254,15 @@ class PostgresParticipant(Participant):
             raise
 
     def _commit_alone(self, connection: Connection, seconds: float) -> None:
+        began = time.monotonic()
         try:
             self._driver.execute(f"SELECT {_limit_lock_waits(seconds)}; COMMIT")
         except Exception as error:
             self._explain(error)
             raise
         self._driver.restore()
+        if self._has_proof:
+            self._wait_if_slow(began)
 
     def _explain(self, error: Exception) -> None:
         if is_state(error, FAILED_TRANSACTION):
@@ -226,6 +273,9 @@ class PostgresParticipant(Participant):
     def _commit(self, connection: Connection) -> None:
         began = time.monotonic()
         self._end_prepared("COMMIT")
+        self._wait_if_slow(began)
+
+    def _wait_if_slow(self, began: float) -> None:
         if time.monotonic() - began > SLOW_SECONDS:
             self._driver.stop_beginning()
             _wait_for_standbys(self._driver)
@@ -248,17 +298,12 @@ class PostgresParticipant(Participant):
 
 
 def check_server(connection: Connection) -> Setup:
-    """Create the table if possible. Raises ConfigurationError without two-phase commits."""
+    """Create the table if possible. Raises ConfigurationError for an unknown driver."""
     driver = driver_of(connection)
     allowed, role, user, lock_timeout, is_standby = driver.row(
         "SELECT current_setting('max_prepared_transactions'), current_setting('role'), "
         "current_user::text, current_setting('lock_timeout'), pg_is_in_recovery()"
     )
-    if allowed == "0":
-        raise ConfigurationError(
-            "PostgreSQL refuses two-phase commits, since max_prepared_transactions is 0: set it in "
-            "postgresql.conf to the number of connections, and restart the server"
-        )
     if not (found := driver.row(FIND_TABLE)):
         try:
             driver.execute(CREATE_TABLE)
@@ -279,6 +324,7 @@ def check_server(connection: Connection) -> Setup:
         )
     table, schema = found or (0, "")
     setup = PostgresSetup(role=role, user=user, is_standby=is_standby, table=table, schema=schema)
+    setup.can_prepare = allowed != "0" or is_standby  # which never has to
     setup.has_lock_timeout = lock_timeout != "0"
     if is_pooled(driver):
         setup.is_pooled, setup.begin_seconds = True, POOLED_SECONDS
@@ -308,6 +354,21 @@ def roll_back_prepared(connection: Connection, name: str) -> None:
             driver.execute(f"SELECT pg_terminate_backend({preparing[0]})")
         raise _in_use(name)
     _end_if_there(driver, "ROLLBACK", name)
+
+
+def has_committed(connection: Connection, name: str, mark: str) -> bool:
+    """Return whether a branch with a proof has committed. If not, it never will."""
+    roll_back_prepared(connection, name)  # it ends the session that has the branch
+    driver, table = driver_of(connection), _table(mark.split("/", 2)[2])
+    # Unlike a query, an insert waits for a commit that is under way, and a standby refuses it.
+    driver.execute("BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE")
+    is_missing = driver.row(
+        f"INSERT INTO {table} (branch) VALUES ('{name}') ON CONFLICT DO NOTHING RETURNING 1"
+    )
+    driver.execute("ROLLBACK")
+    if not is_missing:
+        _wait_for_standbys(driver)
+    return not is_missing
 
 
 def prepared_names(connection: Connection) -> list[str]:

@@ -60,8 +60,11 @@ Result = TypeVar("Result")
 class Branch:
     """An open branch. Run its statements with `connection`, and never commit that."""
 
-    def __init__(self, engine: AnyEngine, connection: AnyConnection, work: Participant) -> None:
+    def __init__(
+        self, engine: AnyEngine, connection: AnyConnection, work: Participant, setup: Setup
+    ) -> None:
         self.connection = connection
+        self.setup = setup
         self._engine = engine
         self._work = work
         self._mark = ""
@@ -72,21 +75,33 @@ class Branch:
         Raises BranchRefused if the database can't commit the branch, or not in time. Call
         `rollback` then: after a lost connection, it can be prepared all the same.
         """
+        vote = await self._make_ready(self._work.prepare, seconds)
+        self._mark = vote.mark
+        if not vote.prepared:
+            await release(self.connection)
+        return vote
+
+    async def add_proof(self, seconds: float) -> str:
+        """Let `has_committed` tell any process what became of `commit_alone`.
+
+        Return its mark, or an empty text if the database can't. Raises BranchRefused.
+        """
+        return await self._make_ready(self._work.add_proof, seconds)
+
+    async def _make_ready(
+        self, vote: Callable[[Connection, float], Result], seconds: float
+    ) -> Result:
         try:
-            vote = await self._vote(self._work.prepare, seconds)
+            return await self._vote(vote, seconds)
         except BranchRefused:
             raise
         except Exception as error:
             raise BranchRefused(
                 f"the database can't commit the branch {self._work.name}: {error}"
             ) from error
-        self._mark = vote.mark
-        if not vote.prepared:
-            await release(self.connection)
-        return vote
 
     async def commit_alone(self, seconds: float) -> None:
-        """Commit the open branch in one phase, since nothing else has to be committed with it.
+        """Commit the open branch in one phase.
 
         Raises BranchRefused, and OutcomeUnknown if the connection is lost or the server is silent.
         """
@@ -170,7 +185,7 @@ async def open_branch(engine: AnyEngine, name: str) -> Branch:
                 raise
             is_retried = True
         else:
-            return Branch(engine, connection, work)
+            return Branch(engine, connection, work, setup)
 
 
 async def commit_branch(engine: AnyEngine, name: str, mark: str) -> None:
@@ -193,6 +208,16 @@ async def rollback_branch(engine: AnyEngine, name: str) -> None:
     await _end(engine, _module(engine).roll_back_prepared, name)
 
 
+async def has_committed(engine: AnyEngine, name: str, mark: str) -> bool:
+    """Return whether a branch with a proof has committed, from any process.
+
+    If it is still open, its connection is ended, so the answer is final. Raises BranchInUse.
+    """
+    _check_name(name)
+    is_committed: bool = await _end(engine, _module(engine).has_committed, name, mark)
+    return is_committed
+
+
 async def branches_in_doubt(engine: AnyEngine, prefix: str) -> list[str]:
     """Return the names of the prepared branches in this database that begin with a prefix."""
     names: list[str] = await _apart(engine, "end", _module(engine).prepared_names)
@@ -212,7 +237,7 @@ async def forget_old_branches(engine: AnyEngine) -> None:
 async def check_two_phase(engine: AnyEngine) -> Setup:
     """Ask a database once how it does two-phase commits, and create the table `quorate_branches`.
 
-    Raises ConfigurationError if it can't do them.
+    Raises ConfigurationError if it can't have branches.
     """
     known: dict[str, Any] = vars(engine.dialect)
     if SETUP not in known or known[SETUP].is_outdated:
@@ -245,13 +270,12 @@ def _guarded_copy(engine: Engine) -> Engine:
     return copy
 
 
-async def _end(engine: AnyEngine, end: Callable[..., None], *arguments: str) -> None:
+async def _end(engine: AnyEngine, end: Callable[..., Result], *arguments: str) -> Result:
     """End a branch by its name. Try again while its own connection is just being closed."""
     pauses = iter(PAUSES)
     while True:
         try:
-            await _apart(engine, "end", end, *arguments)
-            break
+            return await _apart(engine, "end", end, *arguments)
         except BranchInUse:
             pause = next(pauses, None)
             if pause is None:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 from weakref import WeakValueDictionary
+
+from msgspec.structs import replace
 
 from quorate.errors import Unavailable
 from quorate.ledger.branches import is_own
@@ -80,11 +83,26 @@ class Branches:
             if not isinstance(branch, DatabaseBranch):
                 branch.limit_lock_waits()
 
-    async def prepare(self, transaction: str, part: int, seconds: float) -> str | None:
-        """Prepare a branch of this process. Return its mark, or None if it has nothing to commit.
+    def outside(self, transaction: str) -> dict[int, Branch]:
+        """Return the open branches of a transaction that have a connection, by their parts."""
+        branches = self._open.get(transaction, {}).items()
+        return {number: each for number, each in branches if not isinstance(each, DatabaseBranch)}
 
-        Raises BranchRefused, also after `seconds`.
-        """
+    async def prepare(self, ledger: Ledger, branches: Sequence[int], seconds: float) -> None:
+        """Prepare recorded branches, and note their votes. Raises BranchRefused."""
+        preparing = (self._prepare(ledger.id, each, seconds) for each in branches)
+        marks = await asyncio.gather(*preparing, return_exceptions=True)
+        for number, mark in zip(branches, marks, strict=True):
+            if isinstance(mark, BaseException):
+                continue  # the other votes count: a branch that has ended needs no rollback
+            state = PartState.ENDED if mark is None else PartState.DONE
+            ledger.note(number, replace(ledger.parts[number], state=state, mark=mark or ""))
+        for mark in marks:
+            if isinstance(mark, BaseException):
+                raise mark
+
+    async def _prepare(self, transaction: str, part: int, seconds: float) -> str | None:
+        """Return the mark of a branch, or None if it has nothing to commit."""
         vote = await self._open[transaction][part].prepare(seconds)
         if vote.prepared:
             return vote.mark
@@ -92,7 +110,7 @@ class Branches:
         return None
 
     async def commit_alone(self, transaction: str, part: int, seconds: float) -> None:
-        """Commit a branch of this process, since nothing else has to be committed with it."""
+        """Commit a branch of this process in one phase."""
         branch = self._take(transaction, part)
         assert branch is not None
         await branch.commit_alone(seconds)
@@ -118,9 +136,8 @@ class Branches:
 
     def cut_unprepared(self, transaction: str) -> None:
         """Let the databases roll back what is still open, without waiting for anything."""
-        for branch in self._open.get(transaction, {}).values():
-            if not isinstance(branch, DatabaseBranch):
-                branch.cut_if_open()
+        for branch in self.outside(transaction).values():
+            branch.cut_if_open()
 
     async def abandon(self, transaction: str) -> None:
         """Close the connections of a transaction that another process has undone."""

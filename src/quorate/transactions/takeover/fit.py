@@ -132,7 +132,7 @@ class Fit:
     def _lack(self, ledger: Ledger, part: Part, places: tuple[int, ...]) -> str:
         if is_batch(part):
             return self._topics.lack(part)
-        if part.kind in {PartKind.TWO_PHASE, PartKind.UNDOABLE}:
+        if part.kind in {PartKind.TWO_PHASE, PartKind.DECIDING, PartKind.UNDOABLE}:
             return self._lack_of_database(part.action)
         call = part.planned if ACTION in places else None
         # Without its token the service would refuse, and a plan would be undone for that.

@@ -27,7 +27,7 @@ from quorate.errors import (
     TransactionLost,
     Unavailable,
 )
-from quorate.ledger.duties import PROCESS_ENDED, holds_locks, left
+from quorate.ledger.duties import PROCESS_ENDED, deciding_part, holds_locks, left
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.owner import Owner
 from quorate.ledger.records import Part, decode_transaction, parked_key, transaction_key
@@ -98,6 +98,7 @@ class Recovery:
         self._undoable = context.undoable
         self._coordinator = context.coordinator
         self._messages = context.messages
+        self._last_participant = context.last_participant
         self._scope = context.scope
         self._quarantine = suspects.Quarantine(context.scope)
         self._throttle = Throttle()
@@ -220,7 +221,8 @@ class Recovery:
         if guilt := suspects.count_death(ledger):
             await self._coordinator.park(ledger, guilt)
             return None
-        if ledger.transaction.phase is Phase.OPEN and not ledger.transaction.planned:
+        may_commit = ledger.transaction.planned or deciding_part(ledger)
+        if ledger.transaction.phase is Phase.OPEN and not may_commit:
             ledger.transaction = msgspec.structs.replace(ledger.transaction, phase=Phase.UNDOING)
             ledger.summarize(error=PROCESS_ENDED)
         if not (lack := self._fit.lack(ledger)):
@@ -286,6 +288,8 @@ class Recovery:
             ledger.release()
             raise
         aim = {Phase.OPEN: "run", Phase.UNDOING: "undone", Phase.COMMITTING: "completed"}
+        if deciding_part(ledger):
+            aim[Phase.OPEN] = "finished as its database has decided"
         deaths = suspects.deaths_of(ledger)
         logger.log(
             logging.WARNING if record.owner else logging.INFO,
@@ -297,6 +301,9 @@ class Recovery:
     async def _run(self, ledger: Ledger, held: _Held) -> None:
         if self._is_closed:
             await suspects.excuse(ledger)
+        elif deciding_part(ledger):
+            await self._last_participant.settle(ledger)
+            await self._coordinator.end(ledger, messages=False)
         elif ledger.transaction.phase is not Phase.OPEN:
             await self._end(ledger, held)
         elif isinstance(

@@ -8,7 +8,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from quorate.errors import InvalidRequest, TransactionLost, TransactionMissing
-from quorate.ledger.duties import left
+from quorate.ledger.duties import deciding_part, left
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import Part, PartKind, lane_key, parked_key, wake
 from quorate.protocol.commit import PartState, Phase
@@ -39,6 +39,7 @@ class Repairs:
     async def skip(self, identifier: str, number: int) -> None:
         """Treat a part of a parked transaction as ended, or a step of an open plan as done."""
         ledger = await self._parked(identifier)
+        _check_not_in_doubt(ledger)
         part = ledger.parts.get(number)
         if part is None:
             raise InvalidRequest(f"the transaction {ledger.shown} has no part {number}")
@@ -105,6 +106,9 @@ class Repairs:
     async def forget(self, identifier: str, outcome: Literal["committed", "undone"] | None) -> None:
         """Delete the records of a parked transaction, which an operator has resolved."""
         ledger = await self._parked(identifier)
+        if outcome == "committed" and deciding_part(ledger):  # its database may be gone for good
+            ledger.transaction = replace(ledger.transaction, phase=Phase.COMMITTING)
+        _check_not_in_doubt(ledger)
         phase = ledger.transaction.phase
         for number, undo in (duty for group in left(phase, ledger) for duty in group):
             if ledger.parts[number].kind is PartKind.TWO_PHASE and not undo:
@@ -125,6 +129,7 @@ class Repairs:
         await self._coordinator.finish(ledger, keeps_name=keeps_name)
 
     async def _undo(self, ledger: Ledger, reason: str) -> None:
+        _check_not_in_doubt(ledger)
         ledger.summarize(error=reason)
         # A plan's process notices it when a step has ended, and is the one that knows when that is.
         # A body may hang for ever, so a worker does not wait for it.
@@ -151,6 +156,14 @@ class Repairs:
         if not ledger.transaction.parked:
             raise InvalidRequest(f"the transaction {ledger.shown} is not parked")
         return ledger
+
+
+def _check_not_in_doubt(ledger: Ledger) -> None:
+    if ledger.transaction.phase is Phase.OPEN and (number := deciding_part(ledger)):
+        raise InvalidRequest(
+            f"{ledger.parts[number].action} may have committed the transaction {ledger.shown}: "
+            "its process, or a worker that reaches that database, finds out and finishes it"
+        )
 
 
 def _phase_of(ledger: Ledger, outcome: str | None) -> Phase:

@@ -1,8 +1,9 @@
 """Ends the branches that dead processes have left in the cluster's databases. Nodes run this.
 
 Invariant: a branch ends only as the record of its transaction says. An open transaction is first
-decided to be undone, by a write after which its owner can't commit. Nodes call no function and no
-service of a user: those parts, and then the records, are left to a process that runs `work()`.
+decided to be undone, by a write after which its owner can't commit. Nodes call no function, no
+service and no database of a user: those parts, a transaction that such a database decides, and then
+the records, are left to a process that runs `work()`.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from quorate.ledger.branches import PREFIX, is_own, part_name_in, transaction_in
-from quorate.ledger.duties import PROCESS_ENDED, left
+from quorate.ledger.duties import PROCESS_ENDED, deciding_part, left
 from quorate.ledger.history import final_changes
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import PartKind
@@ -53,7 +54,7 @@ class Orphans:
         record = ledger.transaction
         if record.owner and await self._store.get(OWNERS + record.owner.encode()) is not None:
             return f"its process is alive, and has not finished it: {show}"
-        if record.phase is Phase.OPEN and record.planned:
+        if record.phase is Phase.OPEN and (record.planned or deciding_part(ledger)):
             return f"its process has exited: run quorate transaction work, or {show}"
         if record.phase is Phase.OPEN:
             ledger.summarize(error=PROCESS_ENDED)
