@@ -6,7 +6,9 @@ import asyncio
 from contextlib import suppress
 
 import pytest
+from sqlalchemy import create_engine, inspect
 from tests.teams.teams import Team
+from tests.transactions.databases.servers import HOW_TO_GET, PostgreSql, is_installed
 from tests.transactions.ending import end_unfinished
 from tests.transactions.working import worker
 
@@ -71,6 +73,37 @@ def test_a_team_commits_and_undoes_its_own(red: Team, root: quorate.Client) -> N
     assert calls == ["one", "message", "two", "undo two"]
     assert root.database(red.name).execute("SELECT x FROM t").scalar() == 1
     assert red.files.read(f"{red.name}/receipt") == b"1"
+
+
+def test_a_write_without_permission_is_refused_before_the_deciding_database_commits(
+    red: Team, blue: Team, root: quorate.Client
+) -> None:
+    if not is_installed():
+        pytest.skip(HOW_TO_GET)
+    server = PostgreSql()
+    server.start("-c", "max_prepared_transactions=0")
+    engine = create_engine(f"postgresql+psycopg://{server.address}")
+    red.grant(Permission.on_prefix(f"{red.name}/", Access.READ_WRITE))
+
+    async def sell(client: AsyncClient, table: str, key: Team, queue: Team) -> None:
+        async with client.transaction(f"{red.name}/{table}") as transaction:
+            (await transaction.enlist(engine)).exec_driver_sql(f"CREATE TABLE {table} ()")
+            transaction.put(f"{key.name}/sold", table)
+            transaction.send(client.queue(f"{queue.name}/jobs"), table)
+
+    async def run(client: AsyncClient) -> None:
+        await sell(client, "allowed", red, red)
+        for key, queue in ((blue, red), (red, blue)):
+            with pytest.raises(PermissionDenied):
+                await sell(client, "refused", key, queue)
+
+    try:
+        red.run(run)
+        assert sorted(inspect(engine).get_table_names()) == ["allowed", "quorate_branches"]
+    finally:
+        engine.dispose()
+        server.remove()
+    assert root.queue(f"{red.name}/jobs").size() == 1
 
 
 def test_an_open_transaction_is_out_of_reach_of_another_team(red: Team, blue: Team) -> None:

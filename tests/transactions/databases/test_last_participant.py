@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -15,6 +16,7 @@ import msgspec
 import pytest
 from sqlalchemy import Engine, create_engine, text
 from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.orm import sessionmaker
 from tests.shared_servers import SharedServers
 from tests.transactions.databases.dying_sellers import SELL
 from tests.transactions.databases.servers import HOW_TO_GET, PgBouncer, PostgreSql, is_installed
@@ -43,6 +45,15 @@ from quorate.transactions.steps.caller import Retry
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 PROGRAMS = "tests.transactions.databases.dying_sellers"
+WITH_DJANGO = """
+import django, quorate
+django.setup()
+with quorate.Client("memory:") as client:
+    with client.transaction() as tx:
+        tx.enlist("default").cursor().execute("INSERT INTO sold VALUES ('ann')")
+        tx.send(client.queue("jobs"), "ann")
+    assert client.queue("jobs").size() == 1
+"""
 
 
 @pytest.fixture(scope="module")
@@ -199,6 +210,19 @@ def test_async_engines_decide_too(
 
     asyncio.run(main())
     assert sold(engine) == ["ann"]
+
+
+@pytest.mark.parametrize("engine", ["postgresql", "pgbouncer"], indirect=True)
+def test_sessions_and_django_decide_too(engine: Engine) -> None:
+    with Client("memory:") as client, client.transaction() as tx:
+        tx.enlist(sessionmaker(engine)).execute(SELL, {"customer": "bob"})
+        tx.put("last", "bob")
+    settings = {
+        "DJANGO_SETTINGS_MODULE": "tests.transactions.django_shop.settings",
+        "SHOP_URL": str(engine.url),
+    }
+    subprocess.run([sys.executable, "-c", WITH_DJANGO], env=os.environ | settings, check=True)
+    assert sold(engine) == ["ann", "bob"]
 
 
 @everywhere
