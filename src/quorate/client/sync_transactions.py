@@ -179,7 +179,7 @@ class SyncTransactions(Blocking[Transactions]):
         """Cancel a transaction, by its id or name. Return False if it has already committed.
 
         Running steps are not interrupted, but no new ones start. Use `result` to wait for the undo.
-        Raises TransactionMissing.
+        Raises TransactionMissing, and InvalidRequest while its database may be committing it.
         """
         return self._portal.call(lambda: self._wrapped.cancel(transaction))
 
