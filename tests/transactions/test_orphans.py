@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import subprocess
 import sys
@@ -70,7 +71,7 @@ def stopped_in(url: str, method: str, calls: int, name: str) -> subprocess.Popen
     """Return a process that is frozen after some prepares, or before some commit."""
     program = subprocess.Popen(
         [sys.executable, "-c", PROGRAM, url, method, str(calls), name],
-        env={"QUORATE_USER": "root", "QUORATE_PASSWORD": ROOT.password},
+        env=os.environ | {"QUORATE_USER": "root", "QUORATE_PASSWORD": ROOT.password},
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
     )
