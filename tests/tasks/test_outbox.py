@@ -45,7 +45,7 @@ def assert_only_committed_run(task, store_url: str, database, ids: list[str], or
                 client.tasks.add_outbox(database)
             working = asyncio.create_task(client.tasks.work(task.options.queue, concurrency=1))
             assert [await client.tasks.result(each, 60) for each in ids] == orders
-            assert len(await client.tasks.find(queue=task.options.queue)) == len(orders)
+            assert len(await client.tasks.find(queue=task.options.queue, limit=1000)) == len(orders)
             working.cancel()
 
     asyncio.run(main())

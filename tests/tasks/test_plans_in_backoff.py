@@ -60,7 +60,7 @@ async def test_the_tries_of_a_step_outlive_its_workers(world, end) -> None:
 
 @pytest.mark.parametrize("here", [False, True])
 @in_world
-async def test_a_cancelled_plan_does_not_wait_for_its_next_try(world, here: bool) -> None:
+async def test_a_cancelled_plan_does_not_wait_for_its_next_try(world, here) -> None:
     world.worker(plans=1)
     plan = Plan()
     plan.step(webhook, undo=quick, retry=HOURLY)
@@ -76,10 +76,10 @@ async def test_a_cancelled_plan_does_not_wait_for_its_next_try(world, here: bool
 async def test_a_step_in_backoff_lets_the_other_steps_of_its_plan_run(world) -> None:
     world.worker(plans=1)
     plan = Plan()
-    plan.step(webhook, retry=HOURLY)
+    plan.step(webhook, retry=Retry(tries=3, pause=60, longest_pause=60))
     plan.step(quick, "second", after=[plan.step(quick, "first")])
     await world.client.transactions.start(plan, here=False)
-    await asyncio.sleep(3 * 3600)
+    await asyncio.sleep(180)
     assert world.notes == ["try", "first", "second", "try", "try"]
 
 
@@ -110,9 +110,8 @@ def hangs() -> None:
 
 
 def test_threads_that_outlive_their_timeout_do_not_pile_up() -> None:
-    with Client("memory:") as client, pytest.raises(TimeoutError), client.transaction() as tx:
-        try:
+    with Client("memory:") as client, client.transaction() as tx:
+        with pytest.raises(TimeoutError):
             tx.run(hangs, timeout=0.01, retry=Retry(tries=6, pause=0))
-        finally:
-            may_end.set()
+        may_end.set()
     assert len(running) <= 2

@@ -108,7 +108,7 @@ def test_the_steps_of_plans_run_in_children_too(client, workers) -> None:
         return client.transactions.start(plan, here=False)
 
     worker = workers.start()
-    with pytest.raises(TransactionUndone, match="took more than 1 seconds"):
+    with pytest.raises(TransactionUndone, match="hangs took more than"):
         client.transactions.result(start(jobs.hangs, timeout=1, retry=Retry(tries=2)), timeout=60)
     assert_all_end(workers)
     crashing, healthy = start(jobs.crashes), start(jobs.process_id)

@@ -30,7 +30,7 @@ class Workers(AbstractContextManager):
         path = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), str(ROOT))))
         with (self.directory / "worker.log").open("a") as log:
             process = subprocess.Popen(
-                [sys.executable, *begin, "worker", "tests.tasks.jobs", "--url", self.url, *options],
+                [sys.executable, *begin, "worker", "tests.tasks.jobs", *options, "--url", self.url],
                 cwd=self.directory,
                 env={**os.environ, "PYTHONPATH": path, **variables},
                 stdout=log,

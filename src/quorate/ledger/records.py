@@ -41,6 +41,8 @@ POSTPONED: Final = "@"
 """To a worker of an earlier release, an owner that begins with this is a dead process."""
 TYPED: Final = b"\xc1"
 """Precedes an encoding with extensions. No MessagePack begins with it."""
+QUEUE: Final = "queue:"
+"""How the target of a message begins that is the place of new elements in a queue."""
 TOPIC: Final = "quorate.topic:"
 KAFKA_TOPIC: Final = "quorate.kafka-topic:"
 """How the targets of batches begin, before `NAME/PARTITION`. No module has these names, so a worker
@@ -60,6 +62,11 @@ class PartKind(enum.IntEnum):
     """Nobody. It has the further locked rows of the part before it."""
     MESSAGE = 3
     """Nobody before the commit. Then it is sent."""
+    DECIDING = 5
+    """A database whose own commit decides the transaction. With the decision, it is TWO_PHASE.
+
+    Earlier releases can't decode this kind, so none of their workers, nodes and commands takes the
+    transaction for one that may be undone."""
 
 
 class Transaction(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -174,6 +181,8 @@ class Part(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The places of the targets for which the process that recorded it had a `Service`."""
     origin: str = ""
     """In the summary: the id of the store that began the transaction, if this one is a copy."""
+    lanes: tuple[str, ...] = ()
+    """Of a deciding part: the lanes of the keys that its `arguments` will write."""
     retrying: Retrying | None = None
     """Set after a failed try, if another one is to come."""
     traceback: str = ""
@@ -257,6 +266,11 @@ def decode_finished(value: bytes) -> Finished:
 def is_batch(part: Part) -> bool:
     """Return whether a part has messages for a topic."""
     return part.kind is PartKind.MESSAGE and part.confirm.startswith((TOPIC, KAFKA_TOPIC))
+
+
+def is_for_queue(part: Part) -> bool:
+    """Return whether a part is a message for a queue."""
+    return part.kind is PartKind.MESSAGE and part.confirm.startswith(QUEUE)
 
 
 def partition_in(part: Part) -> tuple[str, int]:

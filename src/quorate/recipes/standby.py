@@ -31,7 +31,7 @@ _POSITION: Final = re.compile(rb"[0-9a-f]{12}-m-[0-9a-f]+-[0-9a-f]+")
 
 
 class Standby:
-    """One process's position in the line of keys under `prefix`. Use it from one task."""
+    """One process's position in the line of keys under `prefix`. Only one task may wait in it."""
 
     def __init__(self, context: ClaimContext, prefix: bytes, ttl: float) -> None:
         self._context = context
@@ -42,20 +42,23 @@ class Standby:
         """The key of this process, while it is in line."""
         self._ahead: asyncio.Task[None] | None = None
         """Ends when one of the two processes ahead has left."""
+        self._joining = asyncio.Lock()
         self._rank = 0
         self._first = b""
         """The key of the first in line, if this process is the second."""
 
     async def join(self) -> EphemeralKey:
         """Join the end of the line, unless this process is in it. Return its key."""
-        if self.key is None:
-            arrival = b"%012x-" % (await store_time(self._store)).stamp_ms
-            key = EphemeralKey(self._context, self._prefix + arrival, self._ttl)
-            await key.put(self._context.client)
-            self.key = key
-        elif not self.key.proven:
-            await self.key.reattach(self._context.client)
-        return self.key
+        async with self._joining:
+            key = self.key
+            if key is None:
+                arrival = b"%012x-" % (await store_time(self._store)).stamp_ms
+                key = EphemeralKey(self._context, self._prefix + arrival, self._ttl)
+                await key.put(self._context.client)
+                self.key = key
+            elif not key.proven:
+                await key.reattach(self._context.client)
+            return key
 
     async def is_first(self) -> bool:
         """Join the line, and return whether this process has to watch. It waits for nobody."""

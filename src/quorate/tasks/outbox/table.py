@@ -186,8 +186,10 @@ async def execute_async(connection: Any, statement: str) -> None:
     if not _is_async(connection):
         raise InvalidRequest("this connection is blocking: use the call without `_async`")
     if _is_of_sqlalchemy(connection):
-        plain = _plain_connection(connection)
-        await (await plain if inspect.isawaitable(plain) else plain).exec_driver_sql(statement)
+        is_session = not hasattr(connection, "exec_driver_sql")
+        await (await connection.connection() if is_session else connection).exec_driver_sql(
+            statement
+        )
     elif hasattr(connection, "execute"):
         await connection.execute(statement)
     else:

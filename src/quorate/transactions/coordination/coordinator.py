@@ -30,7 +30,7 @@ from quorate.errors import (
 )
 from quorate.ledger import history
 from quorate.ledger.action import Action
-from quorate.ledger.duties import PROCESS_ENDED, holds_locks, left
+from quorate.ledger.duties import PROCESS_ENDED, deciding_part, holds_locks, left
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.owner import Owner
 from quorate.ledger.records import (
@@ -42,6 +42,7 @@ from quorate.ledger.records import (
     Transaction,
     encode,
     is_batch,
+    is_for_queue,
     name_key,
     parked_key,
 )
@@ -553,7 +554,8 @@ class Coordinator:
                 _report_late_steps(lost, () if outcome or rest.parts else unsure.values())
                 return
             record = found.transaction
-            if record.phase is Phase.OPEN and not record.planned and record.owner in lost.owners:
+            may_commit = record.planned or deciding_part(found)
+            if record.phase is Phase.OPEN and not may_commit and record.owner in lost.owners:
                 # It was a write of this process, whose answer nobody had waited for.
                 found.transaction = replace(record, phase=Phase.UNDOING)
             if found.transaction.phase is Phase.UNDOING:
@@ -688,7 +690,7 @@ class Coordinator:
 
 
 def _sequences(ledger: Ledger, group: Sequence[Duty]) -> list[list[Duty]]:
-    """Split duties into sequences. Messages with the same order or partition share one."""
+    """Split duties into sequences. Messages with the same order, partition or queue share one."""
     joined: dict[object, object] = {}
 
     def root(link: object) -> object:
@@ -698,7 +700,8 @@ def _sequences(ledger: Ledger, group: Sequence[Duty]) -> list[list[Duty]]:
 
     for duty in group:
         part = ledger.parts[duty.part]
-        for link in filter(None, (part.order, is_batch(part) and (part.confirm,))):
+        keeps_order = is_batch(part) or is_for_queue(part)
+        for link in filter(None, (part.order, keeps_order and (part.confirm,))):
             joined[root(duty.part)] = root(link)
     sequences: dict[object, list[Duty]] = {}
     for duty in sorted(group) if joined else group:
