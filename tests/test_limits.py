@@ -50,6 +50,8 @@ from quorate.kv import growth
 from quorate.kv.accounts import NAME_BYTES_MAX
 from quorate.kv.compaction import INTERRUPTION_NS
 from quorate.kv.scans import WRITE_VISITS_MAX
+from quorate.ledger.redaction import TRACEBACK_BYTES_MAX
+from quorate.ledger.task_records import TASKS_MAX
 from quorate.node.clients import client_requests, scan_queue
 from quorate.protocol.consumer_groups import machine as coordinator
 from quorate.protocol.crdt.operations import DEPTH_MAX
@@ -71,12 +73,15 @@ from quorate.store.port import Limits
 from quorate.streams import offsets, topics
 from quorate.streams.coordinator import transactions as kafka_transactions
 from quorate.streams.server import machine as shard
+from quorate.tasks import definition as task_definition
+from quorate.tasks import transitions
 from quorate.transactions import plans, transaction
 from quorate.transactions.coordination import results as transaction_results
 from quorate.transactions.databases.postgresql import DEADLOCK_SECONDS, POOLED_LOCK_SECONDS
 from quorate.transactions.databases.undo import changes
 from quorate.transactions.messages.consumed import PARTITIONS_SAFE
 from quorate.transactions.steps import answers
+from quorate.transactions.steps.caller import CRASHES_MAX
 from quorate.transactions.takeover import recovery, suspects
 from quorate.transactions.transaction import VOTE_SECONDS
 from quorate.tree.znodes import DATA_BYTES_MAX
@@ -175,6 +180,13 @@ WRITTEN: Final = {
     "object store: data per request, within the `timeout`": [OBJECT_BYTES],
     "object store: concurrent requests per client": [THREADS],
     "unpublished data of a dead client": [writers.TTL_SECONDS],
+    "a task's arguments": [task_definition.ARGUMENT_BYTES_MAX],
+    "a task's result": [transitions.RESULT_BYTES_MAX],
+    "tasks in a queue, finished ones included": [TASKS_MAX],
+    "tries of a task that die with their process": [transitions.CRASHES_MAX],
+    "a task's name": [task_definition.NAME_CHARACTERS_MAX],
+    "a stored traceback": [TRACEBACK_BYTES_MAX],
+    "child processes that a step or an undo ends": [CRASHES_MAX],
     "parts per transaction": [transaction.PARTS_MAX],
     "rows per local transaction with undo": [changes.ROWS_MAX],
     "steps per plan": [plans.STEPS_MAX],

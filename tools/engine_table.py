@@ -38,6 +38,7 @@ TESTED: Final = {
 PARTS: Final[dict[str, Callable[[AsyncClient], object]]] = {
     "keys, locks and the other recipes": lambda client: client.lock("any"),
     "transactions and plans": lambda client: client.transactions,
+    "background tasks": lambda client: client.tasks.id_of("any"),
     "maps, without [Cassandra or MongoDB](maps-engines.md)": lambda client: client.maps,
     "SQL databases": lambda client: client.database("any"),
     "files, without an object store": lambda client: client.files,

@@ -29,6 +29,8 @@ RUN_ELSEWHERE = {
     ("docs/how-to/maps-engines.md", "python"): (1, "dht/engines/test_guide.py"),
     ("docs/how-to/maps-engines.md", "sh"): (2, "dht/engines/test_guide.py"),
     ("docs/how-to/maps-engines.md", "sql"): (1, "dht/engines/test_guide.py"),
+    ("docs/how-to/tasks.md", "python"): (6, "tasks/test_guide.py"),
+    ("docs/how-to/tasks.md", "sh"): (3, "tasks/test_guide.py"),
     ("docs/how-to/plans.md", "python"): (1, GUIDE),
     ("docs/how-to/transactions.md", "python"): (3, GUIDE),
     ("docs/how-to/transactions-services.md", "python"): (2, GUIDE),

@@ -299,6 +299,7 @@ def test_real_workers_outlive_a_step_that_crashes(
     jobs, url = __import__("crashing_jobs"), f"file:{tmp_path}/store"
     monkeypatch.setenv("WORKER", "1")
     line = [sys.executable, "-m", "quorate", "transaction", "work", "crashing_jobs", "--url", url]
+    line += ["--processes", "0"]
     with Client(url) as client:
         for function in (jobs.crashes, jobs.healthy):
             plan = Plan()

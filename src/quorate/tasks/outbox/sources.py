@@ -8,14 +8,19 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import nullcontext, suppress
 from queue import SimpleQueue
-from typing import Any, Protocol
+from typing import Any, Final, Protocol, TypeAlias
 
 from quorate.errors import ConfigurationError, InvalidRequest
+from quorate.runtime.concurrency.stopping import stopping_after
 from quorate.sql.client.database import Database
 from quorate.store.credentials import without_password
 from quorate.store.port import Store
 from quorate.tasks.outbox.table import dialect_of, execute
 from quorate.transactions.enlisting.engines import is_django_configured
+
+CLOSE_SECONDS: Final = 2.0
+_Order: TypeAlias = tuple[Sequence[str], Future[Sequence[Any]]]
+"""Statements for a connection's thread, and where their rows go. Without any, it disconnects."""
 
 
 class Source(Protocol):
@@ -48,10 +53,9 @@ class BlockingSource:
     ) -> None:
         self.name = name
         self.dialect = dialect
-        self.run_here = run
-        """Does the same as `run`, in the caller's thread."""
+        self._run = run
         self._disconnect = disconnect
-        self._inbox: SimpleQueue[tuple[Sequence[str], Future[Sequence[Any]]] | None] | None = None
+        self._inbox: SimpleQueue[_Order] | None = None
 
     async def run(self, *statements: str) -> Sequence[Any]:
         """Run and commit statements, and return the rows of the last. Raises drivers' errors."""
@@ -59,7 +63,7 @@ class BlockingSource:
             self._inbox = SimpleQueue()
             # A database that hangs must not keep the process from ending.
             threading.Thread(
-                None, self._serve, "quorate-outbox", (self._inbox,), daemon=True
+                None, self._serve, "quorate-outbox", [self._inbox], daemon=True
             ).start()
         rows: Future[Sequence[Any]] = Future()
         self._inbox.put((statements, rows))
@@ -69,17 +73,24 @@ class BlockingSource:
         """Close its connection. The next `run` opens another."""
         inbox, self._inbox = self._inbox, None
         if inbox is not None:
-            inbox.put(None)
+            closed: Future[Sequence[Any]] = Future()
+            inbox.put(((), closed))
+            async with stopping_after(CLOSE_SECONDS):
+                await asyncio.wrap_future(closed)
 
-    def _serve(self, inbox: SimpleQueue[Any]) -> None:
-        for statements, rows in iter(inbox.get, None):
+    def _serve(self, inbox: SimpleQueue[_Order]) -> None:
+        while True:
+            statements, rows = inbox.get()
+            if not statements:
+                with suppress(Exception):  # it may be broken
+                    self._disconnect()
             if rows.set_running_or_notify_cancel():
                 try:
-                    rows.set_result(self.run_here(statements))
+                    rows.set_result(self._run(statements) if statements else ())
                 except Exception as error:  # noqa: BLE001  the caller raises it
                     rows.set_exception(error)
-        with suppress(Exception):  # it may be broken
-            self._disconnect()
+            if not statements:
+                return
 
 
 class _AsyncEngineSource:

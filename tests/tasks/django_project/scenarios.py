@@ -1,0 +1,124 @@
+"""Django's tasks with the fixture. It runs in a process of its own, since it configures Django."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import django
+import pytest
+from django.conf import settings
+
+pytest_plugins = ["quorate.testing.plugin"]
+settings.configure(
+    USE_TZ=True,
+    INSTALLED_APPS=["quorate.tasks.django"],
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    TASKS={
+        "default": {
+            "BACKEND": "quorate.tasks.django.Backend",
+            "OPTIONS": {"URL": "file:/dev/null/the real store, which no test may open"},
+        }
+    },
+)
+django.setup()
+
+from django.core.management import call_command  # noqa: E402
+from django.db import transaction  # noqa: E402
+from django.utils import timezone  # noqa: E402
+
+from quorate.drivers.django_tasks import api, task  # noqa: E402
+from quorate.tasks import Retry  # noqa: E402
+
+call_command("migrate", verbosity=0)
+ran: list[object] = []
+
+
+@api.base.task
+def plain(what: object) -> object:
+    ran.append(what)
+    return (what,)
+
+
+@api.base.task(takes_context=True)
+async def counts(context, *, add: int = 0) -> int:
+    return context.attempt + add
+
+
+@task(retry=Retry(tries=3, pause=60, longest_pause=600))
+def fails() -> None:
+    raise LookupError("sold out")
+
+
+@task(cron="0 * * * *")
+def hourly() -> None:
+    ran.append("hourly")
+
+
+@pytest.fixture(autouse=True)
+def _in_a_transaction_like_testcase():
+    ran.clear()
+    with transaction.atomic():
+        yield
+        transaction.set_rollback(True)
+
+
+def test_a_rolled_back_block_starts_nothing(quorate_tasks) -> None:
+    with transaction.atomic():
+        lost = plain.enqueue("lost")
+        transaction.set_rollback(True)
+    kept = plain.enqueue("kept")
+    assert [each.id for each in quorate_tasks.waiting()] == [kept.id]
+    quorate_tasks.run()
+    kept.refresh()
+    assert (ran, kept.status, kept.return_value) == (["kept"], "SUCCESSFUL", ["kept"])
+    for missing in (lost.id, "nonsense'"):
+        with pytest.raises(api.exceptions.TaskResultDoesNotExist):
+            plain.get_result(missing)
+
+
+def test_priorities_delays_and_unique_names(quorate_tasks) -> None:
+    plain.using(run_after=timezone.now() + timedelta(hours=1)).enqueue("later")
+    plain.using(priority=-100).enqueue("low")
+    for each in ("high", "duplicate"):
+        plain.using(priority=100, unique="a").enqueue(each)
+    quorate_tasks.run()
+    assert ran == ["high", "low"]
+    quorate_tasks.advance(timedelta(minutes=61))
+    assert ran[2:] == ["later"]
+
+
+def test_an_async_task_gets_its_context(quorate_tasks) -> None:
+    result = counts.enqueue(add=10)
+    quorate_tasks.run()
+    assert counts.get_result(result.id).return_value == 11
+
+
+def test_a_failure_is_reported_once_after_the_last_try(quorate_tasks) -> None:
+    def finished(task_result, **_) -> None:
+        ran.append(task_result.status)
+
+    api.signals.task_finished.connect(finished)
+    result = fails.enqueue()
+    assert [each.state for each in quorate_tasks.run()] == ["delayed"]
+    with pytest.raises(LookupError, match="sold out"):
+        quorate_tasks.advance(600)
+    api.signals.task_finished.disconnect(finished)
+    result.refresh()
+    assert (ran, result.status, result.attempts) == (["FAILED"], "FAILED", 3)
+    assert result.errors[0].exception_class is LookupError
+    assert "sold out" in result.errors[0].traceback
+
+
+def test_a_schedule_ticks_while_time_is_skipped(quorate_tasks) -> None:
+    quorate_tasks.start_schedules()
+    quorate_tasks.advance(timedelta(days=1))
+    assert ran == ["hourly"] * 24
+
+
+def test_what_no_worker_could_run_is_refused() -> None:
+    with pytest.raises(TypeError):
+        plain.enqueue(object())
+    with pytest.raises(api.InvalidTask):
+        plain.using(queue_name="unknown")
+    with pytest.raises(api.InvalidTask, match="cron"):
+        task(cron="often")(hourly.func)
