@@ -190,6 +190,15 @@ def test_a_missing_table_and_a_wrong_object_are_explained(task, shared_servers) 
             task.start_in(wrong, 1)
 
 
+def test_an_outbox_is_refused_where_a_commit_may_be_undone(task, tmp_path) -> None:
+    engine = create_engine(f"sqlite:///{tmp_path}/shop")
+    with quorate.Client("memory:") as client, client.transaction() as tx:
+        connection = tx.enlist(engine, undo=True)
+        with pytest.raises(InvalidRequest, match=r"use tx\.start"):
+            task.start_in(connection, 1)
+    engine.dispose()
+
+
 class Database:
     """SQLite as a source in virtual time. While it is `frozen`, answers don't arrive."""
 

@@ -15,10 +15,10 @@ from quorate.cli.connection import with_client
 from quorate.cli.options import add_cluster, add_timeout, new_parser
 from quorate.cli.worker_program import Program, load_program, log_to_stderr
 from quorate.client.async_client import AsyncClient
-from quorate.errors import InvalidRequest
+from quorate.errors import InvalidRequest, PermissionDenied, UnsupportedByEngine
 from quorate.platforms.processes import cpu_count
 from quorate.runtime.concurrency.tasks import ended, wait_for_one
-from quorate.tasks.queue import supports_tasks
+from quorate.tasks.definition import declarations
 from quorate.tasks.worker.worker import GRACE_SECONDS, declared_queues
 from quorate.transactions.enlisting.engines import is_django_configured
 from quorate.transactions.steps.processes import ProcessPool
@@ -129,10 +129,19 @@ def run(arguments: list[str]) -> int:
             logger.info("running up to %d tasks at a time from %s", concurrency, ", ".join(queues))
             await client.tasks.work(*queues, concurrency=concurrency, grace=parsed.grace)
 
+    async def run_tasks_if_allowed(client: AsyncClient) -> None:
+        """A user for plans needs no permission on a queue that its program does not have."""
+        try:
+            await run_tasks(client)
+        except (PermissionDenied, UnsupportedByEngine) as error:
+            if parsed.queues or parsed.only_tasks or declarations or program.queues:
+                raise
+            logger.info("this worker runs no tasks: %s", error)
+            await asyncio.Event().wait()
+
     async def body(client: AsyncClient) -> int:
         duties = [] if parsed.only_tasks else [run_transactions(client, parsed, program)]
-        if supports_tasks(client.store) or parsed.queues or parsed.only_tasks:
-            duties.append(run_tasks(client))
+        duties.append(run_tasks_if_allowed(client))
         await _run_all([asyncio.create_task(each) for each in duties])
         return 0
 

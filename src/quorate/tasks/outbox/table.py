@@ -19,6 +19,7 @@ from quorate.ledger.task_records import BY_NAME, encode, split_id
 from quorate.runtime.real.ports import RealClock, RealRandomness
 from quorate.tasks.starts import Start
 from quorate.tasks.timing import TaskNumbers
+from quorate.transactions.current import open_transaction
 
 TABLE: Final = "quorate_outbox"
 
@@ -147,6 +148,12 @@ def start_in_row(task: str | bytes) -> Start:
 
 
 def _insert(start: Start, number: str) -> str:
+    transaction = open_transaction()
+    if transaction is not None and transaction._enlistments.has_undo:  # noqa: SLF001  programs never need it
+        raise InvalidRequest(
+            "a worker could start this task before its row is undone, since the transaction has "
+            "enlisted a database with undo=True: use tx.start, or Django's on_commit"
+        )
     task = base64.b64encode(encode(start)).decode()
     return (
         f"INSERT INTO {TABLE} (queue, number, task) VALUES ('{start.queue}', '{number}', '{task}')"
@@ -183,6 +190,8 @@ def execute(connection: Any, statement: str) -> list[Any]:
 
 async def execute_async(connection: Any, statement: str) -> None:
     """Run a statement on an async connection. Raises InvalidRequest."""
+    if hasattr(connection, "acquire"):  # a pool would run it outside of the transaction
+        raise _not_a_connection(connection)
     if not _is_async(connection):
         raise InvalidRequest("this connection is blocking: use the call without `_async`")
     if _is_of_sqlalchemy(connection):

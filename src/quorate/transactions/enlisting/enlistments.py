@@ -123,6 +123,11 @@ class Enlistments:
         self.has_commit_hooks: bool = False
         """Whether hooks of the ORMs are to be called. The end of the transaction may clear it."""
 
+    @property
+    def has_undo(self) -> bool:
+        """Whether a database commits before the transaction does, and may be undone later."""
+        return any(each.undo for each in self._all)
+
     async def enlist(self, target: Any, *, undo: bool) -> Any:
         """Return what the program works with: a connection, a session, or Django's connection."""
         if isinstance(target, Database):
