@@ -254,4 +254,4 @@ def test_a_worker_finds_an_engine_that_is_imported_lazily(tmp_path: Path, monkey
     keyword = "lazy " if sys.version_info >= (3, 15) else ""
     (tmp_path / "lazy_shop.py").write_text(f"{keyword}from lazy_engine import engine")
     monkeypatch.syspath_prepend(tmp_path)
-    assert load_program(["lazy_shop"]) == [sys.modules["lazy_engine"].engine]
+    assert load_program(["lazy_shop"]).resources == [sys.modules["lazy_engine"].engine]

@@ -104,7 +104,7 @@ def test_a_worker_finds_the_engines_and_the_context_of_an_application(app, monke
     counted.clear()
 
     def work() -> None:
-        assert {each.name for each in load_program(["shop"])} == {"postgresql", "sqlite"}
+        assert {each.name for each in load_program(["shop"]).resources} == {"postgresql", "sqlite"}
         with Client("memory:") as client:
             client.transactions.run(plan)
 

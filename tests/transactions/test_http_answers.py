@@ -63,7 +63,8 @@ def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     async def pause(seconds: float, _: object) -> None:
         found.append(seconds)
 
-    monkeypatch.setattr(caller, "_pause", pause)
+    monkeypatch.setattr(caller, "wait_for_retry", pause)
+    monkeypatch.setattr("quorate.transactions.plans.wait_for_retry", pause)
     return found
 
 

@@ -9,6 +9,7 @@ import os
 import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Final
 
 from quorate.cli.connection import with_client
@@ -19,6 +20,7 @@ from quorate.errors import InvalidRequest, PermissionDenied, UnsupportedByEngine
 from quorate.platforms.processes import cpu_count
 from quorate.runtime.concurrency.tasks import ended, wait_for_one
 from quorate.tasks.definition import declarations
+from quorate.tasks.worker.membership import outlast
 from quorate.tasks.worker.worker import GRACE_SECONDS, declared_queues
 from quorate.transactions.enlisting.engines import is_django_configured
 from quorate.transactions.steps.processes import ProcessPool
@@ -49,6 +51,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--concurrency",
         type=int,
+        default=cpu_count(),
         metavar="N",
         help="run up to N tasks at a time (default: the number of CPUs)",
     )
@@ -109,43 +112,48 @@ def add_program(parser: argparse.ArgumentParser) -> None:
 def run(arguments: list[str]) -> int:
     """Run a worker until it is stopped."""
     parsed = build_parser().parse_args(arguments)
-    concurrency = cpu_count() if parsed.concurrency is None else parsed.concurrency
-    if concurrency < 1 or parsed.tasks_per_process < 0:
+    if parsed.concurrency < 1 or parsed.tasks_per_process < 0:
         raise InvalidRequest("--concurrency and --tasks-per-process must be at least 1")
     program = load_program(parsed.module)
     parsed.url = parsed.url or program.url
     log_to_stderr(getattr(logging, parsed.log_level.upper()))
 
-    async def run_tasks(client: AsyncClient) -> None:
-        queues = parsed.queues or list(dict.fromkeys((*declared_queues(), *program.queues)))
-        for database in (*program.outboxes, *parsed.outbox):
-            client.tasks.add_outbox(database)
-        for queue, limits in program.limits.items():
-            if queue in queues:
-                await client.tasks.limit(queue, **limits)
-        async with _children(parsed, concurrency, parsed.tasks_per_process) as pool:
-            if pool is not None:
-                client.tasks.use_executor(pool)
-            logger.info("running up to %d tasks at a time from %s", concurrency, ", ".join(queues))
-            await client.tasks.work(*queues, concurrency=concurrency, grace=parsed.grace)
-
-    async def run_tasks_if_allowed(client: AsyncClient) -> None:
-        """A user for plans needs no permission on a queue that its program does not have."""
-        try:
-            await run_tasks(client)
-        except (PermissionDenied, UnsupportedByEngine) as error:
-            if parsed.queues or parsed.only_tasks or declarations or program.queues:
-                raise
-            logger.info("this worker runs no tasks: %s", error)
-            await asyncio.Event().wait()
-
     async def body(client: AsyncClient) -> int:
         duties = [] if parsed.only_tasks else [run_transactions(client, parsed, program)]
-        duties.append(run_tasks_if_allowed(client))
+        duties.append(_run_tasks_if_allowed(client, parsed, program))
         await _run_all([asyncio.create_task(each) for each in duties])
         return 0
 
     return with_client(parsed, body)
+
+
+async def _run_tasks_if_allowed(
+    client: AsyncClient, parsed: argparse.Namespace, program: Program
+) -> None:
+    """A program that has only plans needs neither an engine nor a permission for tasks."""
+    try:
+        await _run_tasks(client, parsed, program)
+    except (PermissionDenied, UnsupportedByEngine) as error:
+        if parsed.queues or parsed.only_tasks or declarations or program.queues:
+            raise
+        logger.info("this worker runs no tasks: %s", error)
+        await asyncio.Event().wait()
+
+
+async def _run_tasks(client: AsyncClient, parsed: argparse.Namespace, program: Program) -> None:
+    queues = parsed.queues or list(dict.fromkeys((*declared_queues(), *program.queues)))
+    for database in (*program.outboxes, *parsed.outbox):
+        client.tasks.add_outbox(database)
+    for queue, limits in program.limits.items():
+        if queue in queues:
+            await outlast(partial(client.tasks.limit, queue, **limits))
+    async with _children(parsed, parsed.concurrency, parsed.tasks_per_process) as pool:
+        if pool is not None:
+            client.tasks.use_executor(pool)
+        logger.info(
+            "running up to %d tasks at a time from %s", parsed.concurrency, ", ".join(queues)
+        )
+        await client.tasks.work(*queues, concurrency=parsed.concurrency, grace=parsed.grace)
 
 
 async def run_transactions(

@@ -401,23 +401,8 @@ class _Run:
         self._one_ran.set()
 
     async def _step(self, number: int, action: Action) -> None:
-        call = Call(self.ledger.id, number, Operation.ACT)
         try:
-            while await self._wait_until_due(number, action):
-                part = self.ledger.parts[number]
-                try:
-                    async with UNLIMITED if is_url(part.action) else self._room:
-                        if action.is_stopped:
-                            return
-                        result = await self._caller.try_recorded(call, part, action)
-                except Exception as error:
-                    if action.is_stopped or not await self._record_retry(call, error):
-                        raise
-                    continue
-                action.unrecorded[:] = [result]
-                self._note_done(number, result)
-                self._returned.append(number)
-                return
+            await self._try_until_done(Call(self.ledger.id, number, Operation.ACT), action)
         except CrashingCallError as error:
             self._fail(error)  # the step stays begun, so that `retry` runs it again
         except Exception as error:  # noqa: BLE001  users' functions raise what they like
@@ -427,26 +412,44 @@ class _Run:
                 failed = with_failure(part, failure_of(error, ONCE, *part.targets))
                 self.ledger.note(number, msgspec.structs.replace(failed, state=PartState.FAILED))
 
-    async def _wait_until_due(self, number: int, action: Action) -> bool:
-        """Wait for the end of a step's pause. Return whether it should be tried then."""
-        due_ms = self.ledger.parts[number].tries_so_far(is_end=False).due_ms
-        if seconds := await self._coordinator.seconds_until(due_ms):
-            if self.ledger.may_postpone and seconds > POSTPONE_SECONDS:
-                self._pausing[number] = due_ms
-                self._one_ran.set()
+    async def _try_until_done(self, call: Call, action: Action) -> None:
+        """Try a step until it succeeds or is stopped. Raises the error of its last try."""
+        number, parts = call.part, self.ledger.parts
+        tries = parts[number].tries_so_far(is_end=False)
+        if tries.failures:
+            await self._pause(number, await self._coordinator.seconds_until(tries.due_ms), action)
+        while True:
             try:
-                await wait_for_retry(seconds, action)
-            finally:
-                self._pausing.pop(number, None)
-        return not action.is_stopped
+                async with UNLIMITED if is_url(parts[number].action) else self._room:
+                    if action.is_stopped:
+                        return
+                    result = await self._caller.try_recorded(call, parts[number], action)
+            except Exception as error:
+                pause = None if action.is_stopped else await self._record_retry(call, error)
+                if pause is None:
+                    raise
+            else:
+                action.unrecorded[:] = [result]
+                self._note_done(number, result)
+                self._returned.append(number)
+                return
+            await self._pause(number, pause, action)
 
-    async def _record_retry(self, call: Call, error: Exception) -> bool:
-        """Record a failed try, and when the next one is due. Return False if there is none."""
-        part = self.ledger.parts[call.part]
+    async def _pause(self, number: int, seconds: float, action: Action) -> None:
+        if self.ledger.may_postpone and seconds > POSTPONE_SECONDS:
+            self._pausing[number] = self.ledger.parts[number].tries_so_far(is_end=False).due_ms
+            self._one_ran.set()
+        try:
+            await wait_for_retry(seconds, action)
+        finally:
+            self._pausing.pop(number, None)
+
+    async def _record_retry(self, call: Call, error: Exception) -> float | None:
+        """Record a failed try. Return the pause before the next, or None if there is none."""
+        ledger, part = self.ledger, self.ledger.parts[call.part]
         assert part.planned is not None
         retry = retry_of(part.planned)
         failure = failure_of(error, retry, *part.targets)
-        if not await self._coordinator.note_retry(self.ledger, call, failure, retry):
-            return False
-        await _outlast(lambda: self._coordinator.record(self.ledger), Unavailable, OutcomeUnknown)
-        return True
+        if (pause := await self._coordinator.note_retry(ledger, call, failure, retry)) is not None:
+            await _outlast(lambda: self._coordinator.record(ledger), Unavailable, OutcomeUnknown)
+        return pause

@@ -401,16 +401,18 @@ class Coordinator:
         await self._stubbornly(partial(ledger.write, waiting))
         ledger.leave()
 
-    async def note_retry(self, ledger: Ledger, call: Call, failure: Failure, retry: Retry) -> bool:
-        """Note a part's failed try, and when the next is due. Return False if there is none."""
+    async def note_retry(
+        self, ledger: Ledger, call: Call, failure: Failure, retry: Retry
+    ) -> float | None:
+        """Note a part's failed try. Return the pause before the next, or None if there is none."""
         is_end = call.operation is not Operation.ACT
         failures = ledger.parts[call.part].tries_so_far(is_end=is_end).failures + 1
         pause = retry.pause_after(failure, failures, self._randomness)
         if pause is None:
-            return False
+            return None
         retrying = Retrying(is_end, failures, await self._now_ms() + math.ceil(pause * 1000))
         ledger.note(call.part, with_failure(ledger.parts[call.part], failure, retrying))
-        return True
+        return pause
 
     async def seconds_until(self, due_ms: int) -> float:
         """Return how long it is until a time of the store's clock; 0 if that has come."""
@@ -620,22 +622,22 @@ class Coordinator:
 
     async def _try_to_end(self, ledger: Ledger, call: Call, unrecorded: Sequence[object]) -> str:
         number, part = call.part, ledger.parts[call.part]
-        while True:
-            due_ms = ledger.parts[number].tries_so_far(is_end=True).due_ms
-            if pause := await self.seconds_until(due_ms):
-                if pause > POSTPONE_SECONDS and self._may_postpone(ledger, call):
-                    return ""
+        pause: float | None = await self.seconds_until(part.tries_so_far(is_end=True).due_ms)
+        while pause is not None:
+            if pause > POSTPONE_SECONDS and self._may_postpone(ledger, call):
+                return ""
+            if pause:
                 await asyncio.sleep(pause)
             try:
                 await self._enders[part.kind](call, part, *unrecorded)
             except Exception as error:
                 if self._has_given_up:  # it may have raised this because it was cancelled
                     raise asyncio.CancelledError from error
-                if reason := await self._note_failed_end(ledger, call, error):
-                    return reason
+                pause = await self._note_failed_end(ledger, call, error)
             else:
                 ledger.note(number, replace(part, state=PartState.ENDED, retrying=None))
                 return ""
+        return ledger.parts[number].error
 
     def _may_postpone(self, ledger: Ledger, call: Call) -> bool:
         """Return whether another worker could go on later as well as this one."""
@@ -647,8 +649,8 @@ class Coordinator:
         is_free = not (is_tied or holds_locks(ledger) or self.has_late_try(call))
         return ledger.may_postpone and is_free
 
-    async def _note_failed_end(self, ledger: Ledger, call: Call, error: Exception) -> str:
-        """Record a failed try to end a part. Return why there is no other, or an empty text."""
+    async def _note_failed_end(self, ledger: Ledger, call: Call, error: Exception) -> float | None:
+        """Record a failed try to end a part. Return the pause before the next, if there is one."""
         part = ledger.parts[call.part]
         target = (part.undo if call.operation is Operation.UNDO else part.confirm) or part.action
         failure = failure_of(error, COMPLETION_RETRY, *part.targets)
@@ -656,9 +658,9 @@ class Coordinator:
         # A service's refusal is final for an action, but an end has to succeed some time.
         is_final = isinstance(error, NON_RETRYABLE) or failure.is_invalid_request
         failure = replace(failure, text=reason, cause=Cause.PERMANENT if is_final else Cause.ERROR)
-        if not await self.note_retry(ledger, call, failure, COMPLETION_RETRY):
+        if (pause := await self.note_retry(ledger, call, failure, COMPLETION_RETRY)) is None:
             ledger.note(call.part, with_failure(part, failure))
-            return reason
+            return None
         logger.warning(
             "transaction %s: the %s failed and will be retried: %s",
             *(ledger.shown, call.operation, reason),
@@ -666,7 +668,7 @@ class Coordinator:
         if ledger.begun and not ledger.is_over:
             with suppress(QuorateError):  # a later write reports it
                 await ledger.write(ledger.transaction)
-        return ""
+        return pause
 
     async def _show_failure(self, ledger: Ledger, number: int, reason: str) -> None:
         """Let operators see why a part is still tried."""
