@@ -73,6 +73,13 @@ class SyncTasks(TasksBody, Blocking[Tasks]):
             lambda: self._wrapped.find(queue=queue, state=state, search=search, limit=limit)
         )
 
+    def ids(self, *, queue: str = "", state: str = "", search: str = "") -> list[str]:
+        """Return the ids of all tasks that `find` would match, however many there are.
+
+        Raises InvalidRequest.
+        """
+        return self._portal.call(lambda: self._wrapped.ids(queue=queue, state=state, search=search))
+
     def queues(self) -> list[QueueInfo]:
         """Return the queues that have tasks, schedules, limits or workers."""
         return self._portal.call(self._wrapped.queues)

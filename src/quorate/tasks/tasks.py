@@ -229,6 +229,20 @@ class Tasks:
             return sorted(found, key=lambda each: (-each.priority, each.id[-26:]))[:limit]
         return sorted(found, key=lambda each: each.id[-26:], reverse=True)[:limit]
 
+    async def ids(self, *, queue: str = "", state: str = "", search: str = "") -> list[str]:
+        """Return the ids of all tasks that `find` would match, however many there are.
+
+        Raises InvalidRequest.
+        """
+        if state and state not in list(TaskState):
+            raise InvalidRequest(f"the state must be one of {', '.join(TaskState)}")
+        wanted = TaskState(state) if state else None
+        return [
+            each.keys.task_id(entry.number)
+            for each in await self._some_queues(queue)
+            async for entry, _ in inspection.each_task(each, wanted, search)
+        ]
+
     async def queues(self) -> list[QueueInfo]:
         """Return the queues that have tasks, schedules, limits or workers."""
         return list(await asyncio.gather(*map(inspection.describe, await self._some_queues())))
