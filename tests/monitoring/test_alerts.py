@@ -23,6 +23,7 @@ from tests.monitoring.promtool import FILES, NEEDED, History, Samples, Scrape, p
 from tests.node.procedures import Cluster, Written, with_cluster
 from tests.system import ordinary_user, small_disks
 from tests.system.namespaces import Network, cluster_in, inside, unavailable
+from tests.tasks.jobs import process_id
 from tests.waiting import until
 
 import quorate
@@ -456,6 +457,28 @@ def test_a_transaction_is_parked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
                 await change_mind(client)
             history.add(told_by(node), minutes=20)
             history.check_alerts("QuorateTransactionsParked")
+
+    asyncio.run(main())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_names", [True, False])
+def test_a_task_waits_for_a_worker(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, has_names: bool
+) -> None:
+    async def main() -> None:
+        async with (
+            alone(tmp_path) as node,
+            quorate.AsyncClient(f"quorate://{node.config.address}") as client,
+        ):
+            history = HistoryOnAnyDisk()
+            monkeypatch.setattr("quorate.tasks.timing.skipped.milliseconds", -3600 * 1000)
+            task = await client.tasks.start(process_id)
+            history.add({"a": samples_of(node.metrics(names=has_names))}, minutes=20)
+            history.check_alerts("QuorateTasksWaiting")
+            await task.cancel()
+            history.add({"a": samples_of(node.metrics(names=has_names))}, minutes=20)
+            history.check_alerts()
 
     asyncio.run(main())
 

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from tests.monitoring.promtool import FILES, JOB, NEEDED, History, page_of, promtool, scrape
+from tests.tasks.jobs import process_id
 from tests.waiting import until
 
 import quorate
@@ -44,6 +45,7 @@ def use(url: str) -> None:
         users.get("ann")
         client.topic("orders").send(b"1")
         client.topic("orders").seek('the "group"\n', "earliest")
+        client.tasks.start(process_id)
         shop = client.database("shop")
         shop.execute("CREATE TABLE IF NOT EXISTS t(x)")
         with pytest.raises(StatementFailed):

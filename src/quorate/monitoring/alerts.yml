@@ -112,6 +112,15 @@ groups:
             {{ $value }} transactions of {{ $labels.job }} need manual resolution. List them with quorate
             transaction list, fix the cause, and run quorate transaction retry.
 
+      - alert: QuorateTasksWaiting
+        expr: max by (job, queue) (quorate_task_oldest_wait_seconds) > 600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            A task of {{ $labels.job }} has waited {{ $value | humanizeDuration }} for a worker. Find its queue with
+            quorate task queues. Start more workers, raise the queue's limits, or resume it.
+
       # While accounts are enabled, only the second metric is there.
       - alert: QuorateConsumersLag
         expr: >-

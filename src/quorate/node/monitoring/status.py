@@ -8,6 +8,7 @@ from itertools import chain
 from typing import Final
 
 from quorate.kv.requests import Status
+from quorate.ledger.task_metrics import of_queues, queues_in
 from quorate.node.assembly import Assembly
 from quorate.node.monitoring import metrics
 from quorate.node.monitoring.counters import NodeCounters
@@ -87,6 +88,7 @@ def metrics_of(parts: Assembly, *, names: bool) -> Iterator[Metric]:
         metrics.of_group(store.group, parts.elections.count, parts.elections.leader_changes),
         metrics.of_log(store.journal, store.wal),
         metrics.of_store(store.machine),
+        of_queues(queues_in(store.machine.history, parts.time.now_ms), names=names),
         context.request_metrics.metrics(),
         metrics.of_clients(parts.port.listener.connections, parts.requests.traffic),
         metrics.of_peers(peers, parts.inbox, store.outbox, parts.peers.links, parts.gossip),
