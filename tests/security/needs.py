@@ -92,13 +92,13 @@ NEEDS = {
     "console": rows(
         anybody="LogIn",
         users="""ShowTimeline, ShowSamples, ShowHealth, FollowWrites, ShowAccounts, ListMaps,
-            ShowRing, ListDatabases, ListTopics, ListConsumerGroups""",
+            ShowRing, ListDatabases, ListTopics, ListConsumerGroups, ListQueues, ListTasks""",
         permitted="""ControlNode, OpenTransfer, ListKeys, ListFolder, ReadKey, ListVersions,
             WriteKey, DeleteKey, ListRecipes, ShowRecipe, EndHold, DecideElement, DropMap,
             RepairMaps, DropDatabase, ListTables, RunSql, ListFiles, MakeDirectory, RemovePath,
             RenamePath, ShowMessages, DeleteTopic, ListZnodes, ShowZnode,
             ListTransactions, ShowTransaction, DecideTransaction, SwitchAccounts, ChangeUser,
-            ChangeRole, GrantPermission, RevokePermission""",
+            ChangeRole, GrantPermission, RevokePermission, ShowTask, DecideTask""",
     ),
     "monitoring": rows(anybody="/health, /ready, /version, /status, /metrics"),
     # Its clients have no accounts, but ACLs.

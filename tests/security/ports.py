@@ -492,6 +492,7 @@ class Console(WebSocket):
         given |= (
             {"action": "retry", "id": "0" * 32, "element": "0" * 16} if "Decide" in kind else {}
         )
+        given |= {"id": f"{SECRET}-{'0' * 26}"} if kind.endswith("Task") else {}
         answer = self.call(kind, **msgspec.to_builtins(example(self.kinds[kind], **given)))
         assert answer.get("kind") != "page", answer
         if kind == "OpenTransfer" and "result" in answer:

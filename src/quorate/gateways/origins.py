@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import socket
+from collections.abc import Container
 from urllib.parse import urlsplit
 
 from aiohttp import web
@@ -18,6 +19,17 @@ def refusal_of_page(request: web.Request, node: Node) -> str:
     While no login is needed, it must name an address or a name of this machine: a stranger's name
     that leads here would have its own origin.
     """
+    if node.machine.accounts.enabled:
+        return refusal_of_stranger(request, own_names=None)
+    host, url = split_address(node.config.address)[0], urlsplit(node.config.http_url)
+    return refusal_of_stranger(request, (socket.gethostname().lower(), host.lower(), url.hostname))
+
+
+def refusal_of_stranger(request: web.BaseRequest, own_names: Container[str | None] | None) -> str:
+    """Return why a request may come from a stranger's page, or nothing.
+
+    Its host must be an address, `localhost`, or one of `own_names`. None allows every name.
+    """
     origin = request.headers.get("Origin")
     hosts = {request.host, request.headers.get("X-Forwarded-Host", request.host)}
     try:
@@ -26,7 +38,7 @@ def refusal_of_page(request: web.Request, node: Node) -> str:
         name = urlsplit(f"//{request.host}").hostname or ""
     except ValueError:
         return "the request's Origin or Host is malformed"
-    if not node.machine.accounts.enabled and not _is_own_name(name, node):
+    if own_names is not None and name not in own_names and not _is_address(name):
         return (
             "while accounts are off, use the address of the node or localhost, not another host "
             "name"
@@ -42,9 +54,8 @@ def reachable(address: str, member: str) -> str:
     return join_address(split_address(member)[0], port)
 
 
-def _is_own_name(name: str, node: Node) -> bool:
-    own = split_address(node.config.address)[0].lower(), urlsplit(node.config.http_url).hostname
-    if name in ("localhost", socket.gethostname().lower(), *own):
+def _is_address(name: str) -> bool:
+    if name == "localhost":
         return True
     try:
         ipaddress.ip_address(name)

@@ -11,6 +11,7 @@ from typing import Any
 
 import aiohttp
 import pytest
+from tests.tasks.jobs import process_id
 
 import quorate
 from quorate import Access, Credentials, Permission
@@ -173,6 +174,27 @@ def test_a_user_can_do_what_the_roles_allow(guarded: LocalNode) -> None:
         assert "no role of this user allows" in await page.call("WriteKey", **write)
         await page.call("LogIn", user="bob", password=PASSWORD)
         assert (await page.call("WriteKey", **write))["written"]
+
+    on(guarded, look)
+
+
+def test_tasks_are_shown_and_changed_as_the_roles_allow(guarded: LocalNode) -> None:
+    root = Credentials(user="root", password=PASSWORD)
+    with quorate.Client(f"quorate://{guarded.address}", credentials=root) as client:
+        mail, pay = (client.tasks.start(process_id.using(queue=x)).id for x in ("mail", "pay"))
+        for name, access in {"ann": Access.READ, "bob": Access.READ_WRITE}.items():
+            permission = Permission.on_prefix("quorate.tasks/mail/", access)
+            client.accounts.grant_permission(name, permission)
+
+    async def look(page: Socket) -> None:
+        await page.call("LogIn", user="ann", password=PASSWORD)
+        assert [each["name"] for each in (await page.call("ListQueues"))["queues"]] == ["mail"]
+        assert [each["id"] for each in await page.call("ListTasks")] == [mail]
+        assert "no role of this user allows" in await page.call("ShowTask", id=pay)
+        assert "no role" in await page.call("DecideTask", id=mail, action="cancel")
+        await page.call("LogIn", user="bob", password=PASSWORD)
+        await page.call("DecideTask", id=mail, action="cancel")
+        assert (await page.call("ShowTask", id=mail))["state"] == "cancelled"
 
     on(guarded, look)
 

@@ -13,7 +13,9 @@ from __future__ import annotations
 import mimetypes
 import secrets
 import time
+from collections.abc import Callable, Iterable
 from contextlib import aclosing, suppress
+from functools import partial
 from importlib.resources import files
 from importlib.resources.abc import Traversable
 from typing import Final
@@ -23,7 +25,7 @@ from aiohttp import web
 
 from quorate.errors import PathMissing, QuorateError
 from quorate.gateways.console.observer import Observer
-from quorate.gateways.console.page import MESSAGE_BYTES_MAX, Access, Control, Page
+from quorate.gateways.console.page import MESSAGE_BYTES_MAX, Access, BasePage, Control, Page
 from quorate.gateways.console.shared_answers import SharedAnswers
 from quorate.gateways.origins import refusal_of_page
 from quorate.gateways.user_clients import UserClients
@@ -33,6 +35,7 @@ from quorate.runtime.monitoring import audit
 
 TRANSFER_SECONDS: Final = 60.0
 """How long the address for a transfer may be used."""
+SOCKET: Final = "/console/socket"
 TRANSFER: Final = "/console/transfer/"
 ASSETS: Final = {"/": "index.html"}
 TYPES: Final = {
@@ -70,59 +73,24 @@ class Console:
             control=control,
             open_transfer=self._open_transfer,
         )
-        self._pages: dict[web.WebSocketResponse, None] = {}
+        self._pages = OpenPages()
 
     async def answer(self, request: web.Request) -> web.StreamResponse:
         """Answer a request for any path below `/`."""
         audit.enter("http", request.transport and request.transport.get_extra_info("peername"))
-        if request.path == "/console/socket":
-            return await self._connect(request)
+        if request.path == SOCKET:
+            if reason := refusal_of_page(request, self._node):
+                raise web.HTTPForbidden(text=reason)
+            return await self._pages.serve(request, partial(Page, access=self._access))
         if request.path.startswith(TRANSFER):
             return await self._transfer(request)
-        return await self._asset(request)
+        is_index = request.path in {"/", "/console/index.html"}
+        return asset(request, await self._observer.find_consoles() if is_index else ())
 
     async def close(self) -> None:
         """Close all pages and connections."""
-        for page in list(self._pages):
-            await page.close()
+        await self._pages.close()
         await self._clients.close()
-
-    async def _asset(self, request: web.Request) -> web.Response:
-        name = ASSETS.get(request.path, request.path.removeprefix("/console/"))
-        parts = name.split("/")
-        found: Traversable = files("quorate.gateways.console").joinpath("assets", *parts)
-        # No path leads out of the package.
-        is_name = all(part and not part.startswith(".") for part in parts)
-        if request.method != "GET" or not is_name or not found.is_file():
-            raise web.HTTPNotFound
-        kind = TYPES.get(name[name.rfind(".") :], "text/plain")
-        others = " ".join(await self._observer.find_consoles()) if name == "index.html" else ""
-        return web.Response(
-            body=found.read_bytes(),
-            content_type=kind,
-            charset="utf-8",
-            headers={
-                "Content-Security-Policy": POLICY.format(others=others),
-                "Cache-Control": "no-cache",
-                "X-Content-Type-Options": "nosniff",
-                "Referrer-Policy": "no-referrer",
-            },
-        )
-
-    async def _connect(self, request: web.Request) -> web.StreamResponse:
-        reason = refusal_of_page(request, self._node)
-        if reason:
-            raise web.HTTPForbidden(text=reason)
-        connection = web.WebSocketResponse(
-            heartbeat=20, max_msg_size=MESSAGE_BYTES_MAX, compress=False
-        )
-        await connection.prepare(request)
-        self._pages[connection] = None
-        try:
-            await Page(connection, self._access).run()
-        finally:
-            del self._pages[connection]
-        return connection
 
     def _open_transfer(self, login: Login | None, path: str) -> str:
         now = time.monotonic()
@@ -166,6 +134,54 @@ class Console:
             raise web.HTTPConflict(
                 text=str(error), headers={"X-Error": type(error).__name__}
             ) from error
+
+
+class OpenPages:
+    """The connections of all open pages."""
+
+    def __init__(self) -> None:
+        self._sockets: dict[web.WebSocketResponse, None] = {}
+
+    async def serve(
+        self, request: web.BaseRequest, page_of: Callable[[web.WebSocketResponse], BasePage]
+    ) -> web.StreamResponse:
+        """Accept a connection, and serve its page until it is closed."""
+        socket = web.WebSocketResponse(heartbeat=20, max_msg_size=MESSAGE_BYTES_MAX, compress=False)
+        await socket.prepare(request)
+        self._sockets[socket] = None
+        try:
+            await page_of(socket).run()
+        finally:
+            del self._sockets[socket]
+        return socket
+
+    async def close(self) -> None:
+        """Close all connections."""
+        for socket in list(self._sockets):
+            await socket.close()
+
+
+def asset(request: web.BaseRequest, others: Iterable[str] = ()) -> web.Response:
+    """Return a file of the page. It may connect to its own origin, and to `others`."""
+    name = ASSETS.get(request.path, request.path.removeprefix("/console/"))
+    parts = name.split("/")
+    found: Traversable = files("quorate.gateways.console").joinpath("assets", *parts)
+    # No path leads out of the package.
+    is_name = all(part and not part.startswith(".") for part in parts)
+    if request.method != "GET" or not is_name or not found.is_file():
+        raise web.HTTPNotFound
+    kind = TYPES.get(name[name.rfind(".") :], "text/plain")
+    return web.Response(
+        body=found.read_bytes(),
+        content_type=kind,
+        charset="utf-8",
+        headers={
+            "Content-Security-Policy": POLICY.format(others=" ".join(others)),
+            "Cache-Control": "no-cache",
+            "X-Content-Type-Options": "nosniff",
+            "Referrer-Policy": "no-referrer",
+        },
+    )
 
 
 def _download_headers(path: str) -> dict[str, str]:

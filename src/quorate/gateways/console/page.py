@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -43,6 +44,7 @@ from quorate.gateways.console.maps import DropMap, ListMaps, RepairMaps, ShowRin
 from quorate.gateways.console.observer import WRITTEN, Observer
 from quorate.gateways.console.recipes import DecideElement, EndHold, ListRecipes, ShowRecipe
 from quorate.gateways.console.shared_answers import SharedAnswers
+from quorate.gateways.console.tasks import DecideTask, ListQueues, ListTasks, ShowTask
 from quorate.gateways.console.topics import (
     DeleteTopic,
     ListConsumerGroups,
@@ -167,6 +169,10 @@ Request: TypeAlias = (
     | ListTransactions
     | ShowTransaction
     | DecideTransaction
+    | ListQueues
+    | ListTasks
+    | ShowTask
+    | DecideTask
     | ShowAccounts
     | SwitchAccounts
     | ChangeUser
@@ -207,25 +213,18 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the address for a transfer of a file, by its login and path."""
 
 
-class Page:
-    """One open page. `user` is who has logged in."""
+class BasePage(ABC):
+    """One open page: takes its calls, and sends their answers."""
 
-    def __init__(self, socket: web.WebSocketResponse, access: Access) -> None:
+    def __init__(self, socket: web.WebSocketResponse) -> None:
         self._socket = socket
-        self._access = access
         self._scope = TaskScope(_failed)
         self._turns = asyncio.Semaphore(CALLS_MAX)
-        self._login: Login | None = None
-        self._user = ""
-        self._since = 0
         self._origin = audit.current()
         self._follows_writes = False
-        self._state: dict[str, Any] = {}
-        """What the page was told last."""
 
     async def run(self) -> None:
         """Serve the page until it is closed."""
-        self._access.observer.begin()
         try:
             await self._report_state()
             self._scope.spawn(self._report_news(), "news")
@@ -235,8 +234,19 @@ class Page:
                 await self._turns.acquire()
                 self._scope.spawn(self._answer(message.data), "call")
         finally:
-            self._access.observer.end()
             await self._scope.close()
+
+    @abstractmethod
+    async def _do(self, request: Any) -> Any:
+        """Return the result of a call."""
+
+    @abstractmethod
+    async def _report_state(self) -> None:
+        """Tell the page what it can show."""
+
+    @abstractmethod
+    async def _report_news(self) -> None:
+        """Send something every second: a page that hears nothing connects again."""
 
     async def _answer(self, text: str) -> None:
         try:
@@ -253,6 +263,31 @@ class Page:
             await self._send({"id": number, **answer})
         finally:
             self._turns.release()
+
+    async def _send(self, message: dict[str, Any]) -> None:
+        with suppress(ConnectionError):
+            await self._socket.send_str(msgspec.json.encode(message).decode())
+
+
+class Page(BasePage):
+    """One open page of a node. `user` is who has logged in."""
+
+    def __init__(self, socket: web.WebSocketResponse, access: Access) -> None:
+        super().__init__(socket)
+        self._access = access
+        self._login: Login | None = None
+        self._user = ""
+        self._since = 0
+        self._state: dict[str, Any] = {}
+        """What the page was told last."""
+
+    async def run(self) -> None:
+        """Serve the page until it is closed, and observe the cluster meanwhile."""
+        self._access.observer.begin()
+        try:
+            await super().run()
+        finally:
+            self._access.observer.end()
 
     async def _do(self, request: Any) -> Any:
         access = self._access
@@ -419,10 +454,6 @@ class Page:
             if self._user and time.monotonic() - renewed > LOGIN_SECONDS:
                 renewed = time.monotonic()
                 await self._send({"push": "token", "token": self._new_token()})
-
-    async def _send(self, message: dict[str, Any]) -> None:
-        with suppress(ConnectionError):
-            await self._socket.send_str(msgspec.json.encode(message).decode())
 
 
 def _change_in(call: Call) -> dict[str, str] | None:

@@ -27,7 +27,14 @@ export function useCall(name, given = {}, { seconds = 0, when = true } = {}) {
   }, [name, asked, when]);
   useEffect(() => {
     load();
-    const timer = seconds ? setInterval(() => document.hidden || load(), seconds * 1000) : null;
+    let isLoading = false; // slow calls must not pile up
+    const repeat = async () => {
+      if (document.hidden || isLoading) return;
+      isLoading = true;
+      await load();
+      isLoading = false;
+    };
+    const timer = seconds ? setInterval(repeat, seconds * 1000) : null;
     connection.addEventListener("state", load);
     return () => {
       clearInterval(timer);

@@ -13,6 +13,7 @@ import { Files } from "./files.js";
 import { Topics } from "./topics.js";
 import { Znodes } from "./znodes.js";
 import { Transactions } from "./transactions.js";
+import { Tasks } from "./tasks.js";
 import { Users } from "./users.js";
 
 const SECTIONS = {
@@ -24,13 +25,14 @@ const SECTIONS = {
   files: ["Files", Files],
   topics: ["Topics", Topics],
   znodes: ["Znodes", Znodes],
+  tasks: ["Tasks", Tasks],
   transactions: ["Transactions", Transactions],
   users: ["Users", Users],
 };
 
 function place() {
   const [section, ...rest] = location.hash.replace(/^#\/?/, "").split("/");
-  return { section: Object.hasOwn(SECTIONS, section) ? section : "cluster", rest: decoded(rest.join("/")) };
+  return { wanted: section, rest: decoded(rest.join("/")) };
 }
 
 function decoded(text) {
@@ -45,7 +47,7 @@ function Page() {
   const [state, setState] = useState(null);
   const [overview, setOverview] = useState(null);
   const [lost, setLost] = useState(false);
-  const [{ section, rest }, setPlace] = useState(place);
+  const [{ wanted, rest }, setPlace] = useState(place);
   useEffect(() => {
     const listeners = {
       state: (event) => {
@@ -62,6 +64,9 @@ function Page() {
     addEventListener("hashchange", () => setPlace(place()));
     connection.open();
   }, []);
+  // Without a node, there are only some sections.
+  const offered = state?.sections ?? Object.keys(SECTIONS);
+  const section = offered.includes(wanted) ? wanted : offered[0];
   const [title, Section] = SECTIONS[section];
   useEffect(() => {
     document.title = `${title} – Quorate`;
@@ -73,15 +78,15 @@ function Page() {
       <strong>Quorate</strong>
       <span class="state" role="status">${
         lost
-          ? html`<b class="bad">This node is not responding. Looking for another one …</b>`
-          : overview && !state?.login && (leader ? html`<b class="good">${leader.name}</b> leads` : html`<b class="bad">no leader</b>`)
+          ? html`<b class="bad">${state?.engine ? "quorate console is not responding." : "This node is not responding. Looking for another one …"}</b>`
+          : state?.engine ?? (overview && !state?.login && (leader ? html`<b class="good">${leader.name}</b> leads` : html`<b class="bad">no leader</b>`))
       }</span>
       ${state?.user && html`<span class="user">${state.user}</span>
         <button type="button" class="plain" onClick=${() => connection.logOut()}>Log out</button>`}
     </header>
     <nav aria-label="Sections">
-      ${Object.entries(SECTIONS).map(
-        ([key, [name]]) => html`<a href=${`#/${key}`} aria-current=${key === section ? "page" : undefined}>${name}</a>`,
+      ${offered.map(
+        (key) => html`<a href=${`#/${key}`} aria-current=${key === section ? "page" : undefined}>${SECTIONS[key][0]}</a>`,
       )}
     </nav>
     <main>

@@ -2,7 +2,7 @@
 
 import { useState } from "./libraries/hooks.js";
 import { connection } from "./connection.js";
-import { Action, ago, Detail, Failure, html, isDenied, Table, useCall } from "./elements.js";
+import { Action, ago, clock, Detail, Failure, html, isDenied, Table, useCall } from "./elements.js";
 
 const COLUMNS = [
   { title: "Name", class: "text", cell: (row) => row.name || row.id },
@@ -43,11 +43,14 @@ function Transaction({ transaction, onClose, onChange }) {
   return html`<${Detail} title=${name || id} onClose=${onClose}>
     <p class="note">${id}, ${phase}${owner && `, run by ${owner}`}${ended && ` ${ago(Date.parse(ended))} ago`}</p>
     ${transaction.error && html`<p class="bad">${transaction.error}</p>`}
+    ${transaction.traceback && html`<pre>${transaction.traceback}</pre>`}
+    ${transaction.next_try && html`<p>Next try at ${clock(Date.parse(transaction.next_try))}</p>`}
     ${parked && html`<p class="bad">${parked}</p>`}
     <${Failure} error=${error} />
     <ol class="clients">${result?.map((part) => html`<li key=${part.number}>
       <b>${part.action || part.kind}</b> <span>${part.kind}, ${part.state}</span>
       ${part.error && html`<p class="bad">${part.error}</p>`}
+      ${part.traceback && html`<pre>${part.traceback}</pre>`}
       ${parked && part.state !== "ended" && html`<${Action} run=${decide("skip", part.number)}
         ask="Treat this part as ended? You must have committed or undone it by hand.">I have ended it</${Action}>`}
     </li>`)}</ol>
