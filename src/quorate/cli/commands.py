@@ -15,6 +15,7 @@ if TYPE_CHECKING:  # for the import rules
     import quorate.cli.barrier
     import quorate.cli.cap
     import quorate.cli.certs
+    import quorate.cli.console
     import quorate.cli.copies
     import quorate.cli.database
     import quorate.cli.demo
@@ -46,6 +47,7 @@ if TYPE_CHECKING:  # for the import rules
     import quorate.cli.sort_generate
     import quorate.cli.sql
     import quorate.cli.status
+    import quorate.cli.task
     import quorate.cli.topic
     import quorate.cli.transaction
     import quorate.cli.user
@@ -79,6 +81,7 @@ GROUPS: Final = {
             "show or set the cluster's replication factor",
         ),
         "alarm": (LazyModule("quorate.cli.alarm"), "list and clear alarms"),
+        "console": (LazyModule("quorate.cli.console"), "serve the console without a node"),
         "monitoring": (
             LazyModule("quorate.cli.monitoring"),
             "write alerts for Prometheus and a dashboard for Grafana",
@@ -108,6 +111,7 @@ GROUPS: Final = {
     },
     "Run background tasks": {
         "worker": (LazyModule("quorate.cli.worker"), "run tasks, schedules and plans"),
+        "task": (LazyModule("quorate.cli.task"), "list, retry and cancel tasks; manage queues"),
     },
     "Coordinate programs": {
         "lock": (LazyModule("quorate.cli.lock"), "run a command while holding a lock"),

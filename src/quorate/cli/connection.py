@@ -23,6 +23,7 @@ from quorate.store.credentials import Credentials
 READING: Final = (
     *("compact", "get", "list", "members", "range", "scan", "stats", "status"),
     *("save", "size", "failed", "ls", "cat", "du", "read", "groups", "check"),
+    *("info", "queues", "schedules"),
 )
 """The commands that only read. `watch` may wait for a store that is still to come."""
 
