@@ -52,6 +52,7 @@ EXEMPT = {
     ("docs/tutorial.md", "make dev"): "it installs into the tree, and listens on fixed ports",
     ("docs/shop.md", "quorate dev"): "it listens on fixed ports; the shop's test has a cluster",
     ("docs/how-to/console.md", "ssh -L"): "it needs another machine",
+    ("docs/how-to/console.md", "quorate console"): "test_tasks_in_browser.py runs it on PostgreSQL",
     ("docs/how-to/frameworks.md", "uvicorn shop:app"): FRAMEWORKS,
     ("docs/how-to/frameworks.md", "gunicorn web:app"): FRAMEWORKS,
     ("docs/how-to/frameworks.md", "celery --app"): "system/test_guides.py starts the same program",
