@@ -50,6 +50,7 @@ from quorate.kv import growth
 from quorate.kv.accounts import NAME_BYTES_MAX
 from quorate.kv.compaction import INTERRUPTION_NS
 from quorate.kv.scans import WRITE_VISITS_MAX
+from quorate.ledger import task_metrics
 from quorate.ledger.redaction import TRACEBACK_BYTES_MAX
 from quorate.ledger.task_records import TASKS_MAX
 from quorate.node.clients import client_requests, scan_queue
@@ -184,6 +185,7 @@ WRITTEN: Final = {
     "a task's result": [transitions.RESULT_BYTES_MAX],
     "tasks in a queue, finished ones included": [TASKS_MAX],
     "tries of a task that die with their process": [transitions.CRASHES_MAX],
+    "queues with metrics of their own": [task_metrics.NAMED_MAX],
     "a task's name": [task_definition.NAME_CHARACTERS_MAX],
     "a stored traceback": [TRACEBACK_BYTES_MAX],
     "child processes that a step or an undo ends": [CRASHES_MAX],

@@ -12,8 +12,11 @@ from tests.transactions.working import left_by_the_dead
 from quorate import Client, TransactionUndone
 from quorate.ledger.records import Part, PartKind
 from quorate.protocol.commit import PartState, Phase
+from quorate.runtime.real.ports import RealRandomness
 from quorate.transactions import Plan, Retry
 from quorate.transactions.encoding import values
+from quorate.transactions.steps.caller import DEFAULT_RETRY
+from quorate.transactions.steps.retries import TryTimeoutError, failure_of
 
 HOURLY = Retry(tries=3, pause=3600, longest_pause=3600)
 
@@ -98,6 +101,13 @@ async def test_a_failing_message_takes_no_slot_and_is_parked_after_all_its_tries
         await stop(worker)
     assert "partner is down" in (await world.client.transactions.info(failing)).parked
     assert world.notes.count("try") == 17
+
+
+def test_a_blocking_step_that_times_out_waits_out_an_outage_with_few_tries() -> None:
+    failure = failure_of(TryTimeoutError())
+    pauses = [DEFAULT_RETRY.pause_after(failure, each, RealRandomness()) for each in range(1, 6)]
+    assert all(15 <= each <= 30 for each in pauses[:4])
+    assert pauses[4] is None
 
 
 running: list[int] = []

@@ -768,8 +768,8 @@ class DistributedTransaction:
         ledger = self._ledger
         for number, batch in (await self._outbox.parts()).items():
             self._note_message(number, batch)
-        for writes in self._tasks.values():
-            self._changes += await writes()
+        for task_writes in self._tasks.values():
+            self._changes += await task_writes()
         conditions, offsets = self._consumed.commit()
         self._conditions += conditions
         self._changes += offsets

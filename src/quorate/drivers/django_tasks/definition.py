@@ -56,8 +56,8 @@ class Task(base.Task):
         """Return the same task with other options: those of Django, and those of this class."""
         if unknown := changes.keys() - ({each.name for each in fields(self)} - {"func"}):
             raise TypeError(f"a task has no option {min(unknown)!r}")
-        given = {name: value for name, value in changes.items() if value is not None}
-        given.update(cron="", every=0)  # only the decorated task declares a schedule
+        given: dict[str, Any] = {name: x for name, x in changes.items() if x is not None}
+        given["cron"], given["every"] = "", 0  # only the decorated task declares a schedule
         return replace(self, **given)
 
 

@@ -14,6 +14,7 @@ import math
 import re
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -23,7 +24,6 @@ from quorate.ledger.redaction import described
 from quorate.ledger.task_records import split_id
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.standby import Standby
-from quorate.runtime.concurrency.stopping import stopping_after
 from quorate.store.compare import mod_revision, version
 from quorate.store.types import Commit, Compare, Delete, Put
 from quorate.tasks.outbox.sources import Source
@@ -220,8 +220,9 @@ class Relay:
 
 async def _turn_in(line: Standby) -> bool | None:
     """Do as `Standby.wait`, but return None when it is time for a look out of turn."""
-    async with stopping_after(OWN_LOOK_SECONDS):
-        return await line.wait()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(OWN_LOOK_SECONDS):
+            return await line.wait()
     return None
 
 

@@ -337,9 +337,9 @@ class Caller:
 
 
 def _timeout_error(target: Function | str, seconds: float | None) -> TimeoutError:
-    if isinstance(target, str):
-        return TimeoutError(f"{redacted(target, target)} took more than {seconds} seconds")
-    return TryTimeoutError(f"{shown(target)} took more than {seconds} seconds")
+    name = redacted(target, target) if isinstance(target, str) else shown(target)
+    kind = TryTimeoutError if is_blocking(target) else TimeoutError
+    return kind(f"{name} took more than {seconds} seconds")
 
 
 async def _wait_for_room(action: Action, seconds: float, target: Function | str) -> None:

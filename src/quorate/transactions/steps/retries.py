@@ -26,6 +26,8 @@ class Cause(enum.Enum):
     ERROR = enum.auto()
     OUTAGE = enum.auto()
     """A service that the call needs is down."""
+    ABANDONED = enum.auto()
+    """A blocking step has used up its timeout. What it began, here or in a service, may go on."""
     PERMANENT = enum.auto()
     """Another try would fail in the same way."""
     POSTPONED = enum.auto()
@@ -66,7 +68,8 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     pause, up to five minutes.
 
     As long as a call fails with a lost connection, a timeout, or an HTTP status such as 429 or 503,
-    it gets `tries_in_outage` attempts instead, if that is more.
+    it gets `tries_in_outage` attempts instead, if that is more. A blocking step that exceeds its
+    own timeout gets the longest pause in their place, so that its tries don't pile up.
     """
 
     tries: int = 1
@@ -99,6 +102,8 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
         """Return the pause after this many failures, the last of which is given. None: give up."""
         if not self.allows_another(failure, failures):
             return None
+        if failure.cause is Cause.ABANDONED and self.tries_in_outage > self.tries:
+            return randomness.uniform(self.longest_pause / 2, self.longest_pause)
         return max(self._pause(failures, randomness), failure.retry_after)
 
     def _pause(self, failures: int, randomness: Randomness) -> float:
@@ -111,7 +116,7 @@ ONCE: Final = Retry()
 
 
 class TryTimeoutError(TimeoutError):
-    """A function has used up its own timeout. That says nothing about an outage."""
+    """A blocking function has used up its own timeout."""
 
 
 TryTimeoutError.__name__ = TimeoutError.__name__  # what users catch, and what records show
@@ -142,8 +147,9 @@ def _cause_of(error: Exception, retry: Retry) -> Cause:
         or (isinstance(error, ServiceFailed) and error.retry_after is None)
     ):
         return Cause.PERMANENT
-    is_down = is_outage(error) and not isinstance(error, TryTimeoutError)
-    return Cause.OUTAGE if is_down else Cause.ERROR
+    if isinstance(error, TryTimeoutError):
+        return Cause.ABANDONED
+    return Cause.OUTAGE if is_outage(error) else Cause.ERROR
 
 
 def with_failure(part: Part, failure: Failure, retrying: Retrying | None = None) -> Part:
