@@ -135,7 +135,7 @@ OWN_CLOCK = {
     "it makes a number that is new, or higher than earlier ones": (
         "dht/client/encoded_keys.py dht/client/plain_puts.py files/server/disks.py "
         "node/members/lineage.py node/monitoring/link_check.py node/monitoring/survey.py "
-        "streams/client/cluster_broker.py transactions/coordination/coordinator.py"
+        "streams/client/cluster_broker.py tasks/timing.py transactions/coordination/coordinator.py"
     ),
     "certificates go by it, as in OpenSSL": "runtime/transport/issuing.py runtime/transport/tls.py",
     "an offline recovery has no other clock": "streams/server/recovery.py tree/server/recovery.py",

@@ -44,9 +44,9 @@ MODULES: Final = {
     "client.sync_recipes": Module(
         "The blocking recipes: locks, elections, queues, the service registry and others.",
         (
-            *("recipes.claim", "recipes.locks", "recipes.election", "recipes.counters"),
+            *("recipes.claim", "recipes.locks", "recipes.election", "recipes.registry"),
             *("recipes.barriers", "recipes.queues", "recipes.groups", "recipes.config"),
-            "recipes.registry",
+            "recipes.counters",  # its `Sequence` is not that of `collections`
         ),
         {
             "SyncClaim": "Claim",
