@@ -74,13 +74,13 @@ async def serve_parent(channel: socket.socket) -> None:
         _send(writer, number, outcome.result())
 
     _send(writer, "ready")
-    while (message := await _receive(reader)) is not None:
-        number, job = message
-        if job is not None:
-            running[number] = LocalExecution(job, scope)
-            running[number].outcome.add_done_callback(partial(report, number))
-        elif number in running:
-            running[number].cancel()
+    while (orders := await _receive(reader)) is not None:
+        for number, job in orders:
+            if job is not None:
+                running[number] = LocalExecution(job, scope)
+                running[number].outcome.add_done_callback(partial(report, number))
+            elif number in running:
+                running[number].cancel()
     writer.close()
 
 
@@ -138,6 +138,7 @@ class _Child:
         """Whether it takes no more jobs, and ends after those that it has."""
         self._writer: asyncio.StreamWriter | None = None
         self._numbers = itertools.count()
+        self._orders: list[tuple[int, Job | None]] = []
 
     @property
     def load(self) -> int:
@@ -150,9 +151,16 @@ class _Child:
         self.send(number, job)
         return self.running[number]
 
-    def send(self, *message: object) -> None:
+    def send(self, number: int, job: Job | None) -> None:
+        """Send a job, or None to cancel it. Those of one turn of the loop wake the child once."""
+        if not self._orders:
+            asyncio.get_running_loop().call_soon(self._flush)
+        self._orders.append((number, job))
+
+    def _flush(self) -> None:
+        orders, self._orders = self._orders, []
         if self._writer is not None:
-            _send(self._writer, *message)
+            _send(self._writer, *orders)
 
     def review(self) -> None:
         """End a retired child, unless a job that should go on is still running in it."""
