@@ -69,7 +69,7 @@ async def test_delayed_tasks_cost_a_worker_nothing(world, count: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("workers", "slots", "requests"), [(1, 1, 2.2), (1, 32, 2.2), (8, 4, 4)])
+@pytest.mark.parametrize(("workers", "slots", "requests"), [(1, 1, 2.2), (1, 32, 1.3), (8, 4, 4)])
 @in_world
 async def test_a_backlog_takes_about_two_requests_for_each_task(
     world, workers: int, slots: int, requests: float

@@ -29,6 +29,7 @@ from quorate.store.compare import mod_revision
 from quorate.store.types import (
     Commit,
     CommitResult,
+    Compare,
     Event,
     EventKind,
     Get,
@@ -57,6 +58,8 @@ CALL_BYTES_IN_CLAIM: Final = 8 * 1024
 RATE_SLACK_MS: Final = 50
 """A start that came this late does not put off the next one."""
 SPREAD_DECAY: Final = 0.98
+CLAIMS_PER_COMMIT: Final = 16
+"""Each has up to six operations and conditions, and etcd accepts 128."""
 
 
 class Claimed(NamedTuple):
@@ -64,6 +67,22 @@ class Claimed(NamedTuple):
 
     entry: Entry
     call: StoredCall
+
+
+class _Answer(NamedTuple):
+    """The result of a commit of claims."""
+
+    result: CommitResult
+    was_repeated: bool
+    """Whether an earlier attempt got no answer, and so may have claimed the tasks."""
+
+
+class _Group(NamedTuple):
+    """Claims that share a commit, so that the store checks the worker's conditions once."""
+
+    when: list[Compare]
+    claims: dict[str, Commit]
+    answer: asyncio.Task[_Answer]
 
 
 class Feed:
@@ -94,6 +113,8 @@ class Feed:
         self._tried: dict[bytes, int] = {}
         """The keys that this worker has claimed, or tries to, with their revisions."""
         self._claims = 0
+        self._group: _Group | None = None
+        """The one that has not been sent yet."""
         self._spread = 1.0
         """Among how many tasks it chooses. It grows when other workers are quicker."""
         self._rules_revision = -1
@@ -282,29 +303,50 @@ class Feed:
         if progress.call_bytes <= CALL_BYTES_IN_CLAIM:
             then.append(Get(keys.call(entry.number)))
         attempt = Commit((self._queue.unchanged(entry),), tuple(then))
-        has_no_answer = False
-
-        async def commit() -> CommitResult:
-            nonlocal has_no_answer
-            try:
-                return await self._store.commit(when=when, then=[attempt])
-            except OutcomeUnknown:
-                has_no_answer = True
-                raise
-
-        result = await outlast(commit)
-        inner = result.results[0] if result.succeeded else None
+        group = self._group_for(entry, when)
+        place = len(group.claims)
+        group.claims[entry.number] = attempt
+        result, was_repeated = await group.answer
+        inner = result.results[place] if result.succeeded else None
         if isinstance(inner, CommitResult) and inner.succeeded:
             self._spread = max(self._spread * SPREAD_DECAY, 1.0)
             running = Entry(entry.number, progress, result.revision)
             return await outlast(partial(self._with_call, running, inner.results[-1]))
-        if has_no_answer:
+        if was_repeated:
             key = keys.progress(entry.number, TaskState.RUNNING, progress.priority)
             found = await outlast(partial(self._store.get, key))
             if found is not None and is_same_try(Entry.of(found).progress, progress):
                 return await outlast(partial(self._with_call, Entry.of(found), None))
         self._after_miss(is_outdated=inner is None)
         return None
+
+    def _group_for(self, entry: Entry, when: list[Compare]) -> _Group:
+        group = self._group
+        if (
+            group is None
+            or group.when != when
+            or len(group.claims) == CLAIMS_PER_COMMIT
+            or entry.number in group.claims
+            or self.rules.restricts_starts  # each such claim takes a turn of its own
+        ):
+            claims: dict[str, Commit] = {}
+            # Not by the loop's factory, which may start it at once. It ends with its claims.
+            answer = asyncio.Task(self._commit(when, claims))
+            group = self._group = _Group(when, claims, answer)
+        return group
+
+    async def _commit(self, when: list[Compare], claims: dict[str, Commit]) -> _Answer:
+        self._group, was_repeated = None, False
+
+        async def commit() -> CommitResult:
+            nonlocal was_repeated
+            try:
+                return await self._store.commit(when=when, then=list(claims.values()))
+            except OutcomeUnknown:
+                was_repeated = True
+                raise
+
+        return _Answer(await outlast(commit), was_repeated)
 
     async def _with_call(self, entry: Entry, found: object) -> Claimed | None:
         if not isinstance(found, KeyValue):
