@@ -32,6 +32,7 @@ BENCHMARKS: Final = {
     "backup": (),
     "transactions": ("--seconds", "1"),
     "postgresql": ("--seconds", "1"),
+    "tasks": (),
     "streams": (),
     "streams.kafka": (),
     "znodes": (),

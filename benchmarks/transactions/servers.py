@@ -16,7 +16,7 @@ CONNECTIONS = 300
 class PostgreSql:
     """One server with databases `one` and `two`, which syncs each commit."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, prepares: bool = True) -> None:
         directory.mkdir(parents=True)
         shutil.chown(directory, "postgres", "postgres")
         self._directory = directory
@@ -27,7 +27,7 @@ class PostgreSql:
             "listen_addresses": "127.0.0.1",
             "unix_socket_directories": "",
             "max_connections": str(CONNECTIONS),
-            "max_prepared_transactions": str(CONNECTIONS),
+            "max_prepared_transactions": str(CONNECTIONS if prepares else 0),
         }
         self._process = subprocess.Popen(
             [
@@ -44,6 +44,10 @@ class PostgreSql:
             time.sleep(0.1)
         for name in ("one", "two"):
             self._run("createdb", *where, "-U", "postgres", name)
+
+    @property
+    def pid(self) -> int:
+        return self._process.pid
 
     def address(self, database: str) -> str:
         """What follows the driver in a database's URL."""

@@ -1,0 +1,1 @@
+"""Background tasks, beside Procrastinate and Celery."""
