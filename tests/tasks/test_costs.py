@@ -8,7 +8,9 @@ import pytest
 from tests.tasks.test_tasks import notes, sleeps
 from tests.tasks.world import EPOCH, in_world
 
+from quorate.errors import OutcomeUnknown
 from quorate.ledger.task_records import QueueKeys
+from quorate.store.types import Commit
 from quorate.tasks.definition import start_of
 
 
@@ -83,3 +85,24 @@ async def test_a_backlog_takes_about_two_requests_for_each_task(
     assert world.costs["requests"] / 2000 <= requests
     await asyncio.sleep(1)
     assert len(world.notes) == 2000
+
+
+@in_world
+async def test_claims_that_share_a_commit_run_once_if_its_answer_is_lost(world) -> None:
+    await fill(world, notes, 20)
+    store = world.worker(concurrency=20).store
+    commit, sizes = store.commit, []
+
+    async def loses_first_answer(**branches):
+        result = await commit(**branches)
+        if claims := sum(isinstance(each, Commit) for each in branches.get("then", ())):
+            sizes.append(claims)
+            if len(sizes) == 1:
+                raise OutcomeUnknown("the answer is lost")
+        return result
+
+    store.commit = loses_first_answer
+    await asyncio.sleep(5)
+    assert sizes == [16, 4, 16]
+    assert len(world.notes) == 20
+    assert [each.tries for each in await world.tasks.find(state="succeeded")] == [1] * 20
