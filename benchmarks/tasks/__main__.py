@@ -157,7 +157,8 @@ async def measure_postgresql(options: argparse.Namespace) -> report.Table:
         "claim share a transaction. About half of our CPU time is then the server's, in PL/pgSQL: "
         "a task takes five changes of keys, each with a row of history, where Procrastinate "
         "updates one row twice and logs two events. The rest goes to the worker, and to the hops "
-        "to its child and the child's thread."
+        "to its child and the child's thread. At 32, the tasks share transactions and their fixed "
+        "cost, but the same changes of keys still take half of the time."
     )
     return report.table("Tasks on PostgreSQL", method, samples, metrics)
 
@@ -208,7 +209,8 @@ async def measure_idle(_: argparse.Namespace) -> report.Table:
     method = (
         f"{costs.IDLE_WORKERS} workers with one slot each wait on PostgreSQL, as clients in one "
         "process. All requests of the workers and the producer count, also the reads that serve "
-        "watches, less those of an equally long time without tasks."
+        "watches, less those of an equally long time without tasks. A worker that is still busy "
+        "leaves the line of idle workers and joins it again later, which takes the other requests."
     )
     metrics = [Metric(each, each, higher=False, limit=12) for each in labels]
     return report.table("Tasks beside idle workers", method, samples, metrics)

@@ -32,7 +32,8 @@ WRITTEN = """
         (pg_current_wal_insert_lsn() - '0/0')::bigint"""
 ARGUMENT = "x" * 100
 IDLE_WORKERS = 40
-IDLE_TASKS = 25
+IDLE_TASKS = 6
+IDLE_ROUNDS = 5
 IDLE_PAUSE_SECONDS = 0.2
 SETTLE_SECONDS = 3.0
 DELAYED_PER_COMMIT = 250
@@ -150,10 +151,12 @@ async def requests_per_task(url: str, durations: tuple[float, ...]) -> list[floa
             await asyncio.sleep(SETTLE_SECONDS / IDLE_WORKERS)
         await (await producer.tasks.start(functions.sleeps, 0)).result(timeout=30)
         await asyncio.sleep(SETTLE_SECONDS)
-        idle = await requests_with(None)
-        found = [(await requests_with(each) - idle) / IDLE_TASKS for each in durations]
+        # In short turns, since the workers' own chores come in waves.
+        totals = dict.fromkeys((None, *durations), 0)
+        for duration in [*totals] * IDLE_ROUNDS:
+            totals[duration] += await requests_with(duration)
     await asyncio.gather(*workers)
-    return found
+    return [(totals[each] - totals[None]) / (IDLE_TASKS * IDLE_ROUNDS) for each in durations]
 
 
 async def add_delayed(client: AsyncClient, count: int) -> None:
