@@ -10,12 +10,12 @@ from tests.tasks.world import EPOCH, in_world
 
 from quorate.errors import OutcomeUnknown
 from quorate.ledger.task_records import QueueKeys
-from quorate.store.types import Commit
+from quorate.store.types import Commit, prefix_range
 from quorate.tasks.definition import start_of
 
 
-async def fill(world, task, count: int) -> None:
-    start, keys, now_ms = start_of(task, (), {}), QueueKeys("default"), int(EPOCH * 1000)
+async def fill(world, task, count: int, *arguments) -> None:
+    start, keys, now_ms = start_of(task, arguments, {}), QueueKeys("default"), int(EPOCH * 1000)
     for first in range(0, count, 250):
         numbers = (f"{each:026x}" for each in range(first, min(first + 250, count)))
         writes = [each for number in numbers for each in start.operations(keys, number, now_ms)]
@@ -42,6 +42,20 @@ async def test_a_task_wakes_one_of_40_idle_workers(world, seconds: int, requests
     for _ in range(40):
         world.worker(concurrency=1)
     assert (await cost_of_tasks(world, seconds=seconds))["requests"] <= requests
+
+
+@in_world
+async def test_a_worker_with_many_slots_gets_more_than_a_page_after_it_has_waited(world) -> None:
+    frozen = world.worker()
+    await asyncio.sleep(1)
+    world.worker(concurrency=200)
+    await asyncio.sleep(0.5)
+    frozen.store.is_reachable.clear()
+    await fill(world, sleeps, 150, 1000)
+    first = (await world.client.store.range(prefix_range(QueueKeys("default").idle))).items[0]
+    await world.client.kv.delete(first.key)
+    await asyncio.sleep(0.2)
+    assert len(world.notes) == 150
 
 
 @in_world

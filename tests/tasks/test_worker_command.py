@@ -77,6 +77,15 @@ def test_a_crash_names_its_task_and_the_worker_goes_on(client, workers) -> None:
     assert client.tasks.result(client.tasks.start(jobs.starts_another).result(60), 60)
 
 
+def test_tasks_that_share_a_process_with_a_crashing_one_do_not_fail(client, workers) -> None:
+    neighbour, crashing = client.tasks.start(jobs.waits_for, "a"), client.tasks.start(jobs.crashes)
+    workers.start("--concurrency", "2", "--processes", "1")
+    with pytest.raises(TaskFailed):
+        crashing.result(60)
+    (workers.directory / "a").touch()
+    assert neighbour.result(60) <= 3
+
+
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_lets_tasks_finish_and_a_second_hands_them_back(client, workers, number) -> None:
     worker = workers.start("--concurrency", "2", "--grace", "600")

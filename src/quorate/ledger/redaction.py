@@ -10,6 +10,8 @@ from quorate.store.credentials import without_password
 
 CHARACTERS_MAX: Final = 1000
 TRACEBACK_BYTES_MAX: Final = 8000
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+"""What a terminal would obey in a log."""
 _LOGIN: Final = re.compile(r"(://[^\s:/@]*):\S*@")
 _PARAMETER: Final = re.compile(r"(?i)([?&;][\w-]*(?:password|pwd|secret|token|key)=)[^\s&'\")]+")
 
@@ -28,6 +30,7 @@ def redacted(text: str, *urls: str) -> str:
         if is_url(url):
             text = text.replace(url, shown_url(url))
     text = _PARAMETER.sub(r"\1...", _LOGIN.sub(r"\1@", text))
+    text = _CONTROL.sub(lambda found: repr(found[0])[1:-1], text)
     text = text.encode(errors="backslashreplace").decode()
     return text if len(text) <= CHARACTERS_MAX else f"{text[:CHARACTERS_MAX]}..."
 

@@ -62,6 +62,8 @@ class StoredCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
     name: str = ""
     adapter: str = ""
     """A function that makes a plain function of what `function` names, such as Django's tasks."""
+    is_async: bool = False
+    """So that a worker need not import the function to know whether it can be cancelled."""
 
 
 class Progress(msgspec.Struct, array_like=True, frozen=True, gc=False):

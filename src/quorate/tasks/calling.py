@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -111,11 +110,7 @@ class TaskJob(NamedTuple):
     @property
     def is_async(self) -> bool:
         """Whether a cancellation reaches the function."""
-        try:
-            found = function_at(self.call.function)
-        except InvalidRequest:
-            return False
-        return not self.call.adapter and inspect.iscoroutinefunction(unwrapped(found))
+        return self.call.is_async
 
     async def run(self, action: Action) -> object:
         """Call the function. Raises FailedTryError."""

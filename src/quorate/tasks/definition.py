@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import functools
+import inspect
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -120,6 +121,7 @@ class Options:
             milliseconds(keep if self.keep is None else self.keep, "keep"),
             self.name,
             adapter,
+            not adapter and inspect.iscoroutinefunction(function),
         )
         at_ms = 0 if self.at is None else math.ceil(self.at.timestamp() * 1000)
         return Start(

@@ -65,8 +65,8 @@ def task(function: Callable[..., Any] | None = None, **options: Any) -> Any:
     """Do as `django.tasks.task`, and take the options of `Task` with any version and backend."""
     if function is None:
         return partial(task, **options)
-    usual = {"priority": 0, "queue_name": "default", "backend": "default", "run_after": None}
-    return Task(func=function, **usual | options)
+    usual: dict[str, Any] = {"priority": 0, "queue_name": "default", "backend": "default"}
+    return Task(func=function, run_after=None, **usual | options)
 
 
 def options_of(task: Any) -> Options:

@@ -168,9 +168,10 @@ class Feed:
                 self._wanted.clear()
                 await self._wanted.wait()
             revision, blocked = await self._read()
-            if self._heads:
+            if found := len(self._heads):
                 self._offer()
-                if not is_first or self._heads or self.rules.restricts_starts:
+                # A watch tells only of newer tasks, so it can't follow a full page.
+                if not is_first or self._heads or found >= PAGE or self.rules.restricts_starts:
                     self._line.leave()
                     is_first = False
                     continue
@@ -178,8 +179,9 @@ class Feed:
                 is_first = bool(await self._unless_interrupted(self._line.wait))
             elif blocked or self.rules.restricts_starts:
                 await self._unless_interrupted(partial(self._wait, revision, blocked))
-            else:
-                await self._unless_interrupted(partial(self._watch, revision))
+            elif await self._unless_interrupted(partial(self._watch, revision)):
+                self._line.leave()
+                is_first = False
 
     def _needs_tasks(self) -> bool:
         is_used_up = not self._heads or self._loop.time() >= self._fresh_until
@@ -256,8 +258,11 @@ class Feed:
             start = keys.rules if blocked else keys.ready
             await wait_for_change(self._store, start, keys.rules + b"\0", revision)
 
-    async def _watch(self, revision: int) -> None:
-        """Offer new tasks as they come. Return if the worker has no room, or the rules change."""
+    async def _watch(self, revision: int) -> bool:
+        """Offer new tasks as they come. Return True if the worker has no room for one.
+
+        Return False if the queue has to be read again.
+        """
         watch = self._store.watch(
             WatchRequest(self._keys.ready, self._keys.rules + b"\0", revision + 1)
         )
@@ -267,15 +272,16 @@ class Feed:
                 async for batch in watch:
                     if not all(map(self._apply, batch.events)):
                         self._rules_revision = -1
-                        return
+                        return False
                     self._offer()
                     if self._heads:
                         await asyncio.sleep(LINGER_SECONDS)
                     if self._heads:
-                        return
+                        return True
         finally:
             self._fresh_until = 0.0
             await watch.close()
+        return False
 
     def _apply(self, event: Event) -> bool:
         """Follow a change of a ready task. Return False if the rules have changed instead."""

@@ -29,13 +29,15 @@ from quorate.tasks.worker import keeper
 from quorate.tasks.worker.feed import Claimed, Feed, is_same_try
 from quorate.tasks.worker.membership import Membership, outlast
 from quorate.transactions.current import enter
-from quorate.transactions.steps.execution import STOPPED, Execution, Executor, Outcome
+from quorate.transactions.steps.execution import STOPPED, Execution, Executor, Isolation, Outcome
 from quorate.transactions.steps.retries import Cause, Failure
 
 GRACE_SECONDS: Final = 25.0
 """Kubernetes waits 30 seconds before it kills a process."""
 RELEASE_SECONDS: Final = 3.0
 """How long a stopping worker has to hand back the tasks that it has killed."""
+SUSPECT_CRASHES: Final = 2
+"""After so many lost tries a task gets a process to itself. One is common: machines fail."""
 
 logger: logging.Logger = logging.getLogger("quorate.worker")
 
@@ -178,7 +180,10 @@ class Worker:
         if slot.entry.progress.is_cancelling:
             return STOPPED
         job = TaskJob.of(keys, entry.number, entry.progress, call)
-        execution = slot.execution = await self._executor.start(job)
+        # In a shared process, its neighbours would die with it until they had all failed.
+        is_suspect = entry.progress.crashes >= SUSPECT_CRASHES
+        isolation = Isolation.REQUIRED if is_suspect else Isolation.SHARED
+        execution = slot.execution = await self._executor.start(job, isolation)
         if slot.verdict is not None:
             execution.kill()
         timer = None
