@@ -21,6 +21,7 @@ from quorate.engines.maps.capabilities import MapCapabilities
 from quorate.errors import UnsupportedByEngine
 from quorate.store import Capabilities
 from quorate.streams.client.capabilities import TopicCapabilities
+from quorate.tasks import task
 
 PAGE: Final = Path(__file__).parents[1] / "docs/how-to/engines.md"
 TABLE: Final = re.compile(
@@ -38,7 +39,7 @@ TESTED: Final = {
 PARTS: Final[dict[str, Callable[[AsyncClient], object]]] = {
     "keys, locks and the other recipes": lambda client: client.lock("any"),
     "transactions and plans": lambda client: client.transactions,
-    "background tasks": lambda client: client.tasks.id_of("any"),
+    "background tasks": lambda client: client.tasks.id_of(task(print).using(name="any")),
     "maps, without [Cassandra or MongoDB](maps-engines.md)": lambda client: client.maps,
     "SQL databases": lambda client: client.database("any"),
     "files, without an object store": lambda client: client.files,

@@ -46,7 +46,7 @@ def test_a_failed_task_is_listed_and_explained(url: str, task: Command) -> None:
     shown = task("info", failed).out
     for part in ("tries      1", "duration", "LookupError: no such mailbox", "raise LookupError"):
         assert part in shown
-    assert named in task("info", "--name", "welcome", "--queue", "mail").out
+    assert named in task("list", "--search", "welcome").out
     assert task("info", MISSING).code == 1
 
 
@@ -83,7 +83,7 @@ def test_a_task_that_refuses_does_not_stop_the_others(url: str, task: Command) -
 @pytest.mark.parametrize(
     "line",
     [
-        *("delete", f"delete {MISSING} --state failed", "info", f"info {MISSING} --name a"),
+        *("delete", f"delete {MISSING} --state failed"),
         *("limit mail", "limit mail --reset --rate 1", "limit mail --per 60"),
         *("limit mail --rate 0", "pause a/b", "list --limit 0"),
     ],

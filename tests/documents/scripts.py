@@ -384,7 +384,7 @@ SCRIPTS = [
         "docs/how-to/transaction-workers.md",
         """
         cp "$TREE/tests/documents/travel.py" . && python travel.py
-        @ work travel
+        @ worker travel
         parked() { eventually 'quorate transaction list --parked | has trip/1'; }
         parked
         @ check travel
@@ -392,7 +392,7 @@ SCRIPTS = [
         test -z "$(quorate transaction list)"
         """,
         {
-            "work travel": "work travel &",
+            "worker travel": "worker travel &",
             " ID": " trip/1",
             " PART": " 1",
             "quorate transaction skip": "parked; quorate transaction skip",

@@ -61,7 +61,7 @@ EXEMPT = {
     ("docs/how-to/transactions-web.md", "uvicorn orders:app"): WEB,
     ("docs/how-to/transactions-web.md", "django runserver"): WEB,
     ("docs/how-to/transactions-production.md", "ALTER ROLE"): "transactions/deployments sets it",
-    ("docs/how-to/transactions.md", "work travel"): "the same line runs for transaction-workers.md",
+    ("docs/how-to/transactions.md", "work travel"): "transactions/test_dying_workers.py runs it",
     ("docs/how-to/patroni.md", "scope: shop"): (
         "it has the addresses and paths of a server; gateways/etcd/test_patroni.py runs the same "
         "settings, which test_documents.py compares"

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import os
+import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import quorate
@@ -77,6 +79,18 @@ def ships(order: int) -> None:
     time.sleep(0.02)
     if current_task().tries == 1 and order % 5 == 0:
         raise ConnectionError
+
+
+@quorate.task
+def has_a_soft_limit() -> str:
+    def ring(*_: object) -> None:
+        raise TimeoutError
+
+    signal.signal(signal.SIGALRM, ring)
+    signal.setitimer(signal.ITIMER_REAL, 0.05)
+    with suppress(TimeoutError):
+        time.sleep(600)
+    return "in time"
 
 
 def ticks() -> None:

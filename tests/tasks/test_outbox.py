@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections import Counter
-from contextlib import closing
+from contextlib import ExitStack, closing
 from uuid import uuid4
 
 import psycopg
@@ -222,6 +222,54 @@ async def notes(what: object) -> None:
 
 
 @in_world
+async def test_a_client_sees_and_cancels_tasks_that_no_worker_has_taken(world, monkeypatch) -> None:
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
+        create_outbox(connection)
+        world.tasks._outboxes.add(Database(connection))
+        named = quorate.task(notes).using(name="a")
+        unwanted = named.start_in(connection, "unwanted")
+        assert await world.tasks.cancel(unwanted)
+        assert named.start_in(connection, "wanted") == unwanted
+        assert [each.ready for each in await world.tasks.queues()] == [1]
+        with monkeypatch.context() as new_code:
+            new_code.delitem(globals(), "notes")
+            assert await world.tasks.check()
+        assert (await world.tasks.info(unwanted)).state == "ready"
+        assert [each.ready for each in await world.tasks.queues()] == [1]
+        world.worker().tasks._outboxes.add(Database(connection))
+        await asyncio.sleep(30)
+        assert (world.notes, table.take_all(connection)) == (["wanted"], [])
+
+
+@pytest.mark.slow
+@in_world
+async def test_a_high_priority_does_not_wait_behind_a_full_outbox(world) -> None:
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
+        create_outbox(connection)
+        for priority in [0] * 1000 + [1]:
+            quorate.task(notes).using(priority=priority).start_in(connection, priority)
+        world.worker(concurrency=1).tasks._outboxes.add(Database(connection))
+        await asyncio.sleep(10)
+    assert world.notes.index(1) < relay.PAGE
+    assert len(world.notes) == 1001
+
+
+@in_world
+async def test_two_databases_with_one_address_are_both_read(world) -> None:
+    worker = world.worker()
+    with ExitStack() as stack:
+        for schema in range(3):
+            connection = stack.enter_context(
+                closing(sqlite3.connect(":memory:", isolation_level=None))
+            )
+            create_outbox(connection)
+            quorate.task(notes).start_in(connection, schema)
+            worker.tasks._outboxes.add(Database(connection))
+        await asyncio.sleep(0.5)
+    assert sorted(world.notes) == [0, 1, 2]
+
+
+@in_world
 async def test_a_relay_that_was_frozen_does_not_move_a_row_again(world) -> None:
     async def nothing() -> None: ...
 
@@ -232,7 +280,7 @@ async def test_a_relay_that_was_frozen_does_not_move_a_row_again(world) -> None:
         slow.answers.clear()
         moving = asyncio.create_task(relay.Relay(queue, slow).move([], nothing))
         await asyncio.sleep(1)
-        world.worker().tasks._outboxes.append(Database(connection))
+        world.worker().tasks._outboxes.add(Database(connection))
         await asyncio.sleep(30)
         assert (world.notes, table.take_all(connection)) == (["once"], [])
         slow.answers.set()
@@ -250,10 +298,10 @@ async def test_each_row_is_moved_once_whenever_its_relay_dies(world, moment: flo
         for each in range(5):
             quorate.task(keep=0)(notes).using(delay=100).start_in(connection, each)
         dying = world.worker()
-        dying.tasks._outboxes.append(Database(connection))
+        dying.tasks._outboxes.add(Database(connection))
         await asyncio.sleep(moment)
         await kill(dying)
-        world.worker().tasks._outboxes.append(Database(connection))
+        world.worker().tasks._outboxes.add(Database(connection))
         await asyncio.sleep(150)
     assert Counter(world.notes) == Counter(range(5))
     assert min(world.times) > 99

@@ -97,20 +97,48 @@ async def nightly() -> None:
     note("nightly")
 
 
+@pytest.fixture
+def deploy(monkeypatch: pytest.MonkeyPatch):
+    """Start a worker whose code declares `nightly` with some options."""
+    name = f"{__name__}.nightly"
+    monkeypatch.setitem(definition.declarations, name, None)
+
+    async def start(world, **options):
+        quorate.task(queue="cron", **options)(nightly)
+        worker = world.worker("cron")
+        await asyncio.sleep(0.1)
+        return worker
+
+    return start
+
+
 @in_world
-async def test_workers_keep_the_store_in_step_with_the_schedules_of_the_code(world) -> None:
-    await world.tasks.schedule("by hand", notes.using(queue="cron"), every=3600)
-    try:
-        for options, times in (
-            ({"every": 10}, [10]),
-            ({"every": 7}, [10, 22, 29]),
-            ({}, [10, 22, 29]),
-        ):
-            quorate.task(queue="cron", **options)(nightly)
-            worker = world.worker("cron")
-            await asyncio.sleep(15)
-            await stop(worker)
-            assert [int(each) for each in world.times] == times
-    finally:
-        del definition.declarations[f"{__name__}.nightly"]
+async def test_workers_keep_the_store_in_step_with_the_code(world, deploy) -> None:
+    await world.tasks.schedule("by hand", notes.using(queue="cron"), every=10_000)
+    for options, times in (({"every": 10}, [10]), ({"every": 7}, [10, 22, 29]), ({}, [10, 22, 29])):
+        worker = await deploy(world, **options)
+        await asyncio.sleep(15)
+        await stop(worker)
+        assert [int(each) for each in world.times] == times
     assert [each.name for each in await world.tasks.schedules()] == ["by hand"]
+
+
+@pytest.mark.parametrize("old", [{}, {"every": 1000}])
+@in_world
+async def test_an_old_worker_that_restarts_in_a_rollout_changes_no_schedule_for_good(
+    world, deploy, old
+) -> None:
+    await deploy(world, every=10)
+    await stop(await deploy(world, **old))
+    await asyncio.sleep(50)
+    assert len(world.times) >= 3
+
+
+@in_world
+async def test_a_tick_is_made_up_for_if_only_other_workers_were_running(world, deploy) -> None:
+    await deploy(world)
+    await stop(await deploy(world, every=100))
+    await asyncio.sleep(150)
+    assert world.notes == []
+    await deploy(world, every=100)
+    assert [int(each) for each in world.times] == [150]

@@ -53,7 +53,7 @@ async def ticks() -> None: ...
 
 
 async def worker(client: AsyncClient) -> None:
-    client.tasks._outboxes.append(Database(truth[0].database))
+    client.tasks._outboxes.add(Database(truth[0].database))
     await client.tasks.work("default", "limited", "cron", concurrency=3)
 
 

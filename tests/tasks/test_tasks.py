@@ -122,6 +122,7 @@ async def test_a_keyword_may_have_any_name(world) -> None:
         (lambda _: notes.using(priority=101), InvalidRequest, "-100 to 100"),
         (lambda _: notes.using(queue="a/b"), InvalidRequest, "queue name"),
         (lambda _: notes.using(at=datetime(2030, 1, 1)), InvalidRequest, "time zone"),  # noqa: DTZ001
+        (lambda _: notes.using(at=datetime.max.replace(tzinfo=UTC)), InvalidRequest, "between"),
         (lambda _: notes.using(delay=float("nan")), InvalidRequest, "delay"),
         (lambda _: notes.using(countdown=1), InvalidRequest, "no option 'countdown'"),
         (lambda _: notes.using(retry=3), InvalidRequest, "Retry"),
@@ -220,7 +221,12 @@ async def test_a_failed_task_is_retried_by_hand_with_all_its_tries(world) -> Non
     assert [each.id for each in await world.tasks.find(state="failed")] == [handle.id]
     await world.tasks.retry(handle.id)
     assert await handle.result() == "at last"
-    assert ((await handle.info()).tries, (await world.tasks.queues())[0].failed) == (4, 0)
+    info = await handle.info()
+    assert (info.tries, len(info.earlier_errors), (await world.tasks.queues())[0].failed) == (
+        4,
+        3,
+        0,
+    )
     with pytest.raises(InvalidRequest, match="has succeeded"):
         await world.tasks.retry(handle.id)
 
@@ -248,11 +254,19 @@ async def test_a_name_is_taken_until_a_success_is_forgotten(world) -> None:
     starts = await asyncio.gather(*(world.connect().tasks.start(named, each) for each in range(5)))
     assert len({each.id for each in starts}) == 1
     world.worker()
-    first = await world.tasks.result(world.tasks.id_of("receipt/7"))
+    first = await world.tasks.result(world.tasks.id_of(named))
     assert await (await world.tasks.start(named, "again")).result() == first
     await asyncio.sleep(110)
     assert await (await world.tasks.start(named, "later")).result() == "later"
     assert world.notes == [first, "later"]
+
+
+@in_world
+async def test_two_functions_can_use_the_same_name(world) -> None:
+    world.worker()
+    for each in (notes, sleeps):
+        await (await world.tasks.start(each.using(name="order/7"), 1)).result()
+    assert world.notes == [1, "begins"]
 
 
 @in_world

@@ -101,13 +101,26 @@ def test_a_signal_lets_tasks_finish_and_a_second_hands_them_back(client, workers
     assert client.tasks.queues()[0].workers == 0
 
 
-def test_the_children_of_a_killed_worker_end(client, workers) -> None:
+def test_the_children_of_a_killed_worker_end_with_their_subprocesses(client, workers) -> None:
     worker = workers.start()
-    child = client.tasks.start(jobs.process_id).result(60)
-    client.tasks.start(jobs.holds_the_gil, 600)
-    until(lambda: client.tasks.find(state="running"))
+    client.tasks.start(jobs.hangs)
+    until(workers.lines)
     worker.kill()
+    assert_all_end(workers)
+
+
+def test_a_timeout_ends_a_task_whose_worker_is_frozen(client, workers) -> None:
+    worker = workers.start("--concurrency", "1")
+    child = client.tasks.start(jobs.process_id).result(60)
+    client.tasks.start(jobs.waits_for.using(timeout=2), "never")
+    until(workers.lines)
+    worker.send_signal(signal.SIGSTOP)
     until(lambda: has_ended(child))
+
+
+def test_a_blocking_task_can_handle_signals(client, workers) -> None:
+    workers.start()
+    assert client.tasks.start(jobs.has_a_soft_limit).result(60) == "in time"
 
 
 def test_the_steps_of_plans_run_in_children_too(client, workers) -> None:
@@ -126,7 +139,15 @@ def test_the_steps_of_plans_run_in_children_too(client, workers) -> None:
     assert (workers.lines().count("crash"), worker.poll()) == (4, None)
 
 
-def test_a_module_that_can_be_imported_only_once_still_works(client, workers) -> None:
+def test_a_worker_whose_children_cannot_start_runs_steps_itself_but_no_task(
+    client, workers
+) -> None:
     (workers.directory / "once.py").write_text("open('imported', 'x').close()")
-    worker = workers.start("once")
-    assert client.tasks.start(jobs.process_id).result(60) == worker.pid
+    worker, plan = workers.start("once"), Plan()
+    step = plan.step(jobs.process_id)
+    started = client.transactions.start(plan, here=False)
+    assert client.transactions.result(started, timeout=60)[step] == worker.pid
+    handle = client.tasks.start(jobs.process_id)
+    assert worker.wait(60) == 2
+    assert handle.info().state == "ready"
+    assert "--processes 0" in workers.lines("worker.log")[-1]

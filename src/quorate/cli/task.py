@@ -19,7 +19,6 @@ from quorate.cli.worker_program import load_program
 from quorate.client.async_client import AsyncClient
 from quorate.errors import InvalidRequest, TaskMissing
 from quorate.ledger.task_records import TASKS_MAX, TaskState
-from quorate.tasks.definition import DEFAULT_QUEUE
 from quorate.tasks.info import QueueInfo, ScheduleInfo, TaskInfo
 from quorate.tasks.tasks import Tasks
 
@@ -44,10 +43,13 @@ def build_parser() -> argparse.ArgumentParser:
     listing.add_argument(
         "--limit", type=int, default=100, metavar="N", help="list at most N (default: %(default)s)"
     )
-    info = _add(commands, "info", "show a task's call, tries, error and result", "--name report")
-    info.add_argument("id", nargs="?", help="the task's id")
-    info.add_argument("--name", help="show the last task with this name instead")
-    info.add_argument("--queue", help=f"the queue of that name (default: {DEFAULT_QUEUE})")
+    info = _add(
+        commands,
+        "info",
+        "show a task's call, tries, error and result",
+        "mail-1a2ce4b5d9300d10fc436efa30",
+    )
+    info.add_argument("id", help="the task's id")
     for name, (short, states) in CHANGES.items():
         about = f"Give ids, or a filter. Without --state, a filter matches: {', '.join(states)}."
         change = _add(commands, name, short, f"--state {states[0]} --queue mail", about)
@@ -108,12 +110,13 @@ def _add_queue_commands(commands: Commands) -> None:
 def run(arguments: list[str]) -> int:
     """Run one `quorate task` command."""
     parsed = build_parser().parse_args(arguments)
-    if parsed.command == "check":
-        program = load_program(parsed.module)
-        parsed.url = parsed.url or program.url
+    program = load_program(getattr(parsed, "module", ()))
+    parsed.url = parsed.url or program.url
 
     async def body(client: AsyncClient) -> int:
         tasks = client.tasks
+        for database in program.outboxes:
+            tasks.add_outbox(database)
         match parsed.command:
             case "list":
                 found = await tasks.find(
@@ -140,17 +143,13 @@ def run(arguments: list[str]) -> int:
 
 
 async def _show(tasks: Tasks, parsed: argparse.Namespace) -> None:
-    if (parsed.id is None) == (parsed.name is None) or (parsed.id and parsed.queue):
-        raise InvalidRequest("give either a task's id, or --name and its --queue")
-    named = parsed.id is None
-    task_id = tasks.id_of(parsed.name, queue=parsed.queue or DEFAULT_QUEUE) if named else parsed.id
-    info = await tasks.info(task_id)
+    info = await tasks.info(parsed.id)
     if parsed.json:
         _print_json(info)
         return
     fields = msgspec.structs.asdict(info) | {"duration": _seconds(info.duration)}
     for name, value in fields.items():
-        if value not in (None, "") and name not in {"error_class", "traceback"}:
+        if value not in (None, "", ()) and name not in {"error_class", "traceback"}:
             print(f"{name:<10} {_shown(value)}")
     if info.traceback:
         print("", *map(_shown, info.traceback.rstrip().split("\n")), sep="\n")

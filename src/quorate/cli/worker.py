@@ -7,23 +7,23 @@ import asyncio
 import logging
 import os
 import sys
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from quorate.cli.connection import with_client
 from quorate.cli.options import add_cluster, add_timeout, new_parser
 from quorate.cli.worker_program import Program, load_program, log_to_stderr
 from quorate.client.async_client import AsyncClient
-from quorate.errors import InvalidRequest, PermissionDenied, UnsupportedByEngine
+from quorate.errors import ConfigurationError, InvalidRequest, PermissionDenied, UnsupportedByEngine
 from quorate.platforms.processes import cpu_count
 from quorate.runtime.concurrency.tasks import ended, wait_for_one
 from quorate.tasks.definition import declarations
 from quorate.tasks.worker.membership import outlast
 from quorate.tasks.worker.worker import GRACE_SECONDS, declared_queues
 from quorate.transactions.enlisting.engines import is_django_configured
-from quorate.transactions.steps.processes import ProcessPool
+from quorate.transactions.steps.processes import PoolOptions, ProcessPool
 from quorate.transactions.takeover.recovery import AT_ONCE
 
 AT_ONCE_IN_DJANGO: Final = 20
@@ -147,13 +147,35 @@ async def _run_tasks(client: AsyncClient, parsed: argparse.Namespace, program: P
     for queue, limits in program.limits.items():
         if queue in queues:
             await outlast(partial(client.tasks.limit, queue, **limits))
-    async with _children(parsed, parsed.concurrency, parsed.tasks_per_process) as pool:
+    size = parsed.concurrency if parsed.processes is None else parsed.processes
+    options = PoolOptions(size, size < parsed.concurrency, parsed.tasks_per_process)
+    async with _children(parsed, options) as pool:
         if pool is not None:
             client.tasks.use_executor(pool)
         logger.info(
             "running up to %d tasks at a time from %s", parsed.concurrency, ", ".join(queues)
         )
-        await client.tasks.work(*queues, concurrency=parsed.concurrency, grace=parsed.grace)
+        working = client.tasks.work(*queues, concurrency=parsed.concurrency, grace=parsed.grace)
+        await (working if pool is None else _unless_broken(working, pool))
+
+
+async def _unless_broken(working: Coroutine[Any, Any, None], pool: ProcessPool) -> None:
+    """Stop working once no child starts any more, so that healthy workers get the tasks."""
+    caller = asyncio.current_task()
+    assert caller is not None
+    watching = asyncio.create_task(pool.is_broken.wait())
+    watching.add_done_callback(lambda _: watching.cancelled() or caller.cancel())
+    try:
+        await working
+    except asyncio.CancelledError:
+        if not pool.is_broken.is_set():
+            raise
+        raise ConfigurationError(
+            "the worker's child processes can't import the program: see their output above. If a "
+            "module can be imported only once, use --processes 0"
+        ) from None
+    finally:
+        watching.cancel()
 
 
 async def run_transactions(
@@ -164,7 +186,9 @@ async def run_transactions(
     at_once = usual if parsed.at_once is None else parsed.at_once
     for each in program.resources:
         client.transactions.add(each)
-    async with _children(parsed, min(cpu_count(), at_once)) as pool:
+    size = min(cpu_count(), at_once) if parsed.processes is None else parsed.processes
+    # Programs from before there were children may not be fit for a second import.
+    async with _children(parsed, PoolOptions(size, falls_back=True)) as pool:
         if pool is not None:
             client.transactions.use_executor(pool)
         logger.info("the worker runs, for %s", client.url)
@@ -191,17 +215,16 @@ async def _run_all(duties: Sequence[asyncio.Task[None]]) -> None:
 
 @asynccontextmanager
 async def _children(
-    parsed: argparse.Namespace, size: int, jobs_per_process: int = 0
+    parsed: argparse.Namespace, options: PoolOptions
 ) -> AsyncIterator[ProcessPool | None]:
     """Provide a pool of child processes, or None if the functions run in this process."""
-    size = size if parsed.processes is None else parsed.processes
-    if size < 1 or sys.platform == "win32":
+    if options.size < 1 or sys.platform == "win32":
         yield None
         return
     # So that `Client()` in a function reaches the worker's store.
     environment = {**os.environ, **({"QUORATE_URL": parsed.url} if parsed.url else {})}
     command = [sys.executable, "-m", "quorate.cli.worker_child", *parsed.module]
-    pool = ProcessPool(command, environment, size, jobs_per_process)
+    pool = ProcessPool(command, environment, options)
     try:
         yield pool
     finally:

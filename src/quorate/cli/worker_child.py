@@ -9,6 +9,7 @@ import sys
 
 from quorate.cli.worker_program import load_program, log_to_stderr
 from quorate.platforms import loops, processes, signals
+from quorate.transactions.steps import threads
 from quorate.transactions.steps.processes import serve_parent
 
 
@@ -24,7 +25,7 @@ def main() -> None:
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # a kill must not lose output
     load_program(modules)
     log_to_stderr(logging.WARNING)
-    loops.run(serve_parent(channel))
+    threads.lend_main_thread(lambda: loops.run(serve_parent(channel)))
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ from typing import Any
 from quorate.client.sync_mixins import Blocking
 from quorate.client.task_mixins import TasksBody
 from quorate.ledger.task_records import TASKS_MAX
-from quorate.tasks.definition import DEFAULT_QUEUE
+from quorate.tasks.definition import Task
 from quorate.tasks.info import QueueInfo, ScheduleInfo, TaskInfo
 from quorate.tasks.tasks import CONCURRENCY, Tasks
 from quorate.tasks.worker.worker import GRACE_SECONDS
@@ -22,9 +22,9 @@ from quorate.transactions import Misfit
 class SyncTasks(TasksBody, Blocking[Tasks]):
     """The background tasks of one store."""
 
-    def id_of(self, name: str, *, queue: str = DEFAULT_QUEUE) -> str:
-        """Return an id that stands for the last task with a name."""
-        return self._portal.run(lambda: self._wrapped.id_of(name, queue=queue))
+    def id_of(self, task: Task[..., Any]) -> str:
+        """Return an id that stands for the last start of `function.using(name=...)`."""
+        return self._portal.run(lambda: self._wrapped.id_of(task))
 
     def info(self, task_id: str) -> TaskInfo:
         """Return the state of a task. Raises TaskMissing."""
@@ -159,7 +159,7 @@ class SyncTasks(TasksBody, Blocking[Tasks]):
         return self._portal.call(lambda: self._wrapped.check(queue))
 
     def add_outbox(self, database: Any) -> None:
-        """Let `work` take the tasks that programs start in a database's transactions.
+        """Let this client find and run the tasks that start in a database's transactions.
 
         `database` is a SQLAlchemy engine, a Django database alias, a URL, or one of the client's
         databases. A store in PostgreSQL needs no such call for its own database.

@@ -65,6 +65,12 @@ class StoredCall(msgspec.Struct, array_like=True, frozen=True, gc=False):
     is_async: bool = False
     """So that a worker need not import the function to know whether it can be cancelled."""
 
+    @property
+    def name_number(self) -> str:
+        """The number that stands for its name, if it has one. Each function has its own names."""
+        named = f"{self.function}\0{self.name}".encode(errors="surrogatepass")
+        return self.name and BY_NAME + blake2b(named).hexdigest()[:25]
+
 
 class Progress(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """How far a task has come. Times are Unix milliseconds by the store's clock."""
@@ -96,6 +102,11 @@ class Progress(msgspec.Struct, array_like=True, frozen=True, gc=False):
     error: str = ""
     error_class: str = ""
     traceback: str = ""
+    earlier_errors: tuple[tuple[str, str], ...] = ()
+    """The class and the text of the last few errors before that one."""
+    first_started_ms: int = 0
+    run_after_ms: int = 0
+    """The time that the program has asked for, if any."""
 
 
 class Rules(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -123,10 +134,12 @@ class StoredSchedule(msgspec.Struct, array_like=True, frozen=True, gc=False):
     zone: str
     every_ms: int
     overlaps: bool
-    declared_in: str
-    """The module whose code has it. Empty if a program has stored it with `schedule`."""
+    is_declared: bool
+    """Whether it comes from the code of workers, and not from a call of `schedule`."""
     next_ms: int = 0
     last_task: str = ""
+    orphaned_ms: int = 0
+    """Since when no running worker declares it. Then it has no timer."""
 
 
 class QueueKeys:
@@ -206,11 +219,6 @@ def read_timed_key(prefix: bytes, key: bytes) -> tuple[int, str]:
 def number_in(key: bytes) -> str:
     """Return the number of the task whose call or progress has this key."""
     return key.rpartition(b"/")[2].decode()
-
-
-def name_number(name: str) -> str:
-    """Return the number that stands for a name, or an empty text if there is none."""
-    return name and BY_NAME + blake2b(name.encode(errors="surrogatepass")).hexdigest()[:25]
 
 
 def split_id(task_id: str) -> tuple[str, str] | None:

@@ -31,10 +31,14 @@ _POSITION: Final = re.compile(rb"[0-9a-f]{12}-m-[0-9a-f]+-[0-9a-f]+")
 
 
 class Standby:
-    """One process's position in the line of keys under `prefix`. Only one task may wait in it."""
+    """One process's position in the line of keys under `prefix`. Only one task may wait in it.
 
-    def __init__(self, context: ClaimContext, prefix: bytes, ttl: float) -> None:
+    Its key has the host and the process id, and a `note` for the others.
+    """
+
+    def __init__(self, context: ClaimContext, prefix: bytes, ttl: float, note: bytes = b"") -> None:
         self._context = context
+        self._value = b" ".join(filter(None, (context.client, note)))
         self._store = context.store
         self._prefix = prefix
         self._ttl = ttl
@@ -54,10 +58,10 @@ class Standby:
             if key is None:
                 arrival = b"%012x-" % (await store_time(self._store)).stamp_ms
                 key = EphemeralKey(self._context, self._prefix + arrival, self._ttl)
-                await key.put(self._context.client)
+                await key.put(self._value)
                 self.key = key
             elif not key.proven:
-                await key.reattach(self._context.client)
+                await key.reattach(self._value)
             return key
 
     async def is_first(self) -> bool:

@@ -16,7 +16,7 @@ from quorate.ledger.task_records import Progress, QueueKeys, StoredCall
 from quorate.runtime.interpreter.signatures import signature_of
 from quorate.transactions.encoding import values
 from quorate.transactions.steps.caller import retry_of
-from quorate.transactions.steps.django_threads import close_old_connections
+from quorate.transactions.steps.django_threads import reusing_connections
 from quorate.transactions.steps.execution import call_function, only_errors
 from quorate.transactions.steps.functions import Function, check_parameters, function_at, shown
 from quorate.transactions.steps.retries import ONCE, Cause, FailedTryError, Retry, failure_of
@@ -116,7 +116,7 @@ class TaskJob(NamedTuple):
         """Call the function. Raises FailedTryError."""
         with self.trying() as prepared, only_errors():
             return await call_function(
-                prepared.function, prepared.invoke, action, close_old_connections
+                prepared.function, prepared.invoke, action, reusing_connections
             )
 
     @contextmanager

@@ -31,6 +31,7 @@ DEFAULT_QUEUE: Final = "default"
 KEEP_SECONDS: Final = 3600.0
 NAMED_KEEP_SECONDS: Final = 24 * 3600.0
 ARGUMENT_BYTES_MAX: Final = 1024 * 1024
+LAST_YEAR: Final = 3000
 NAME_CHARACTERS_MAX: Final = 1024
 
 
@@ -89,6 +90,8 @@ class Options:
             raise InvalidRequest(f"a name must be text of at most {NAME_CHARACTERS_MAX} characters")
         if self.at is not None and not (isinstance(given.at, datetime) and self.at.tzinfo):
             raise InvalidRequest(f"`at` must be a datetime with a time zone, not {self.at!r}")
+        if self.at is not None and not 1970 < self.at.year < LAST_YEAR:
+            raise InvalidRequest(f"`at` must be between 1971 and {LAST_YEAR - 1}, not {self.at}")
         if milliseconds(self.delay, "delay", may_be_negative=True) and self.at is not None:
             raise InvalidRequest("give a task either `delay` or `at`, not both")
         milliseconds(self.keep or 0, "keep")
@@ -121,7 +124,7 @@ class Options:
             milliseconds(keep if self.keep is None else self.keep, "keep"),
             self.name,
             adapter,
-            not adapter and inspect.iscoroutinefunction(function),
+            inspect.iscoroutinefunction(function),
         )
         at_ms = 0 if self.at is None else math.ceil(self.at.timestamp() * 1000)
         return Start(
@@ -156,13 +159,13 @@ class Timetable:
         if self.cron:
             next_tick(str(self.cron), str(self.zone), 0)
 
-    def stored(self, start: Start, declared_in: str = "") -> StoredSchedule:
+    def stored(self, start: Start, *, is_declared: bool = False) -> StoredSchedule:
         """Return the record of a schedule, without its next time. Raises InvalidRequest."""
         if start.call.name or start.delay_ms or start.at_ms:
             raise InvalidRequest("a scheduled task can't have a name or a delay")
         every_ms = milliseconds(self.every, "every")
         return StoredSchedule(
-            start.call, self.cron, str(self.zone), every_ms, self.overlap, declared_in
+            start.call, self.cron, str(self.zone), every_ms, self.overlap, is_declared
         )
 
 
@@ -170,7 +173,6 @@ class Timetable:
 class Declaration:
     """A task that the program's code has, with its schedule if it has one."""
 
-    module: str
     queue: str
     start: Callable[[], Start]
     timetable: Timetable | None = None
@@ -178,6 +180,15 @@ class Declaration:
 
 declarations: Final[dict[str, Declaration]] = {}
 """By the names of their schedules. Workers take their queues and schedules from this."""
+
+
+def declared_schedules(queue: str) -> dict[str, StoredSchedule]:
+    """Return the schedules that the imported code has for a queue. Raises InvalidRequest."""
+    return {
+        name: each.timetable.stored(each.start(), is_declared=True)
+        for name, each in declarations.items()
+        if each.timetable is not None and each.queue == queue
+    }
 
 
 class Task(Generic[Arguments, Result]):
@@ -201,7 +212,7 @@ class Task(Generic[Arguments, Result]):
         """Return the same task with other options. Raises InvalidRequest.
 
         It waits for `delay` seconds, or until `at`. With a `name`, starting it does nothing while
-        its queue has a task with that name that is unfinished, or has succeeded within `keep`.
+        its function has a task with that name that is unfinished, or has succeeded within `keep`.
         """
         other = copy.copy(self)
         other.options = replace(self.options, **_known(options, StartOptions))
@@ -263,7 +274,7 @@ def task(function: Any = None, /, **options: Unpack[DeclarationOptions]) -> Any:
             check_arguments(function, 0, ())
         made, (module, name) = Task(function, checked), origin_of(function)
         start = functools.partial(start_of, made, (), {})
-        declarations[f"{module}.{name}"] = Declaration(module, checked.queue, start, timetable)
+        declarations[f"{module}.{name}"] = Declaration(checked.queue, start, timetable)
         return made
 
     return declare if function is None else declare(function)

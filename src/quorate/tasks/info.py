@@ -28,6 +28,9 @@ class TaskInfo(msgspec.Struct, frozen=True, kw_only=True):
     created: datetime
     due: datetime
     """When it became ready, or will."""
+    run_after: datetime | None
+    """The time that `delay` or `at` has asked for."""
+    first_started: datetime | None
     started: datetime | None
     """When its last try began."""
     ended: datetime | None
@@ -41,6 +44,8 @@ class TaskInfo(msgspec.Struct, frozen=True, kw_only=True):
     """Why its last try has failed."""
     error_class: str
     traceback: str
+    earlier_errors: tuple[tuple[str, str], ...]
+    """The class and the text of up to ten errors before that."""
 
 
 class QueueInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,6 +53,7 @@ class QueueInfo(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     ready: int
+    """With the rows in the outboxes that the client knows."""
     delayed: int
     running: int
     failed: int
@@ -92,6 +98,8 @@ def task_info(keys: QueueKeys, entry: Entry, call: StoredCall) -> TaskInfo:
         tries=progress.tries,
         created=as_datetime(progress.created_ms),
         due=as_datetime(progress.due_ms),
+        run_after=as_datetime(progress.run_after_ms) if progress.run_after_ms else None,
+        first_started=as_datetime(progress.first_started_ms) if progress.first_started_ms else None,
         started=as_datetime(progress.started_ms) if progress.started_ms else None,
         ended=as_datetime(progress.ended_ms) if progress.ended_ms else None,
         duration=max(progress.ended_ms - progress.started_ms, 0) / 1000 if has_run else None,
@@ -100,6 +108,7 @@ def task_info(keys: QueueKeys, entry: Entry, call: StoredCall) -> TaskInfo:
         error=progress.error,
         error_class=progress.error_class,
         traceback=progress.traceback,
+        earlier_errors=progress.earlier_errors,
     )
 
 

@@ -65,8 +65,8 @@ async def ownership_of(store: Store) -> tuple[Ownership, int | None]:
         return NO_RECORD, None
 
 
-async def describe(queue: TaskQueue) -> QueueInfo:
-    """Count the tasks of a queue."""
+async def describe(queue: TaskQueue, outbox_rows: int, outbox_age_ms: int) -> QueueInfo:
+    """Count the tasks of a queue. Those that are still in an outbox count as ready."""
     keys = queue.keys
     prefixes = (keys.ready, keys.delayed, keys.running, keys.failed, keys.workers)
     ready, delayed, running, failed, workers = await asyncio.gather(*map(queue.count, prefixes))
@@ -79,11 +79,11 @@ async def describe(queue: TaskQueue) -> QueueInfo:
         start = prefix_end(items[0].key.rpartition(b"/")[0] + b"/")  # the next priority
     return QueueInfo(
         name=queue.name,
-        ready=ready,
+        ready=ready + outbox_rows,
         delayed=delayed,
         running=running,
         failed=failed,
-        oldest_wait=(now - oldest) / 1000,
+        oldest_wait=max(now - oldest, outbox_age_ms) / 1000,
         workers=workers,
         concurrency=rules.concurrency or None,
         rate=rules.rate or None,

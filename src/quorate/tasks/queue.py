@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from quorate.errors import UnsupportedByEngine
+from quorate.errors import InvalidRequest, UnsupportedByEngine
 from quorate.ledger.task_records import (
     BY_NAME,
+    TASKS_MAX,
     Progress,
     QueueKeys,
     Rules,
@@ -184,11 +186,27 @@ class TaskQueue:
         if (await self.rules())[0].resumed_in == ownership.id:
             return False
         keys = self.keys
-        for prefix in (keys.schedules, keys.delayed, keys.running, keys.ready):
+        for prefix in (keys.schedules, keys.delayed, keys.running, keys.ready, keys.outbox):
             old = Range(prefix, prefix_end(prefix), 1, max_mod_revision=revision)
             if (await read_page(self.store, old)).items:
                 return True
         return False
+
+
+def limits_of(
+    concurrency: int | None = None,
+    rate: float | None = None,
+    per: float = 1.0,
+    max_tasks: int = TASKS_MAX,
+) -> dict[str, Any]:
+    """Return the fields of `Rules` for the arguments of `limit`. Raises InvalidRequest."""
+    for name, given, kind in (
+        *(("concurrency", concurrency, int), ("max_tasks", max_tasks, int)),
+        *(("rate", rate, int | float), ("per", per, int | float)),
+    ):
+        if given is not None and not (isinstance(given, kind) and 0 < given < math.inf):
+            raise InvalidRequest(f"{name} must be a number above 0, not {given!r}")
+    return {"concurrency": concurrency or 0, "rate": (rate or 0) / per, "max_tasks": max_tasks}
 
 
 def rules_in(found: object) -> tuple[Rules, int]:

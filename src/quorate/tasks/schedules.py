@@ -2,13 +2,17 @@
 
 So each tick starts once without a leader. Ticks that were missed while no worker ran start only
 one task.
+
+A schedule that the code declares holds while a running worker declares it: each worker's key lists
+its own. So after a deploy the new code's schedules are in force, in whatever order workers came
+and went.
 """
 
 from __future__ import annotations
 
 import logging
-import sys
 from collections.abc import Callable, Mapping, Sequence
+from hashlib import blake2b
 from typing import Final
 
 from msgspec.structs import replace
@@ -29,6 +33,8 @@ from quorate.tasks.starts import Start
 from quorate.tasks.timing import next_tick, now_ms
 
 NAME_BYTES_MAX: Final = 256
+ORPHAN_KEPT_MS: Final = 3600 * 1000
+"""A worker that declares a schedule again within this time makes up for its missed tick."""
 
 logger: logging.Logger = logging.getLogger("quorate.worker")
 
@@ -65,22 +71,37 @@ class Schedules:
             if new == old or await self._replace(name, found, new):
                 return old is not None
 
-    async def declare(self, wanted: Mapping[str, StoredSchedule]) -> None:
-        """Store the schedules that the code has, and delete those that it had."""
-        for name, schedule in wanted.items():
-            await self.set(name, schedule)
-        for name, schedule in (await self.all()).items():
-            # A worker that has not imported the module can't tell.
-            if name not in wanted and schedule.declared_in in sys.modules:
+    async def reconcile(self, own: Mapping[str, StoredSchedule]) -> None:
+        """Retire the declared schedules that no running worker has, and store the missing ones."""
+        stored = await self.all()
+        if not own and not any(each.is_declared for each in stored.values()):
+            return
+        # Read later: a worker has its key before it stores its schedules.
+        workers, _ = await read_range(self._store, prefix_range(self._keys.workers))
+        declared = {each for worker in workers for each in worker.value.split()}
+        now = await now_ms(self._store)
+        for name in {**stored, **own}:
+            old = stored.get(name)
+            if old is not None and not old.is_declared:
+                continue
+            if old is not None and _fingerprint(name, old) in declared:
+                if old.orphaned_ms:
+                    await self.set(name, replace(old, orphaned_ms=0))
+            elif old is None or name in own:
+                await self.set(name, own[name])
+            elif not old.orphaned_ms:
+                await self.set(name, replace(old, orphaned_ms=now))
+                logger.info("the schedule %s has ended: no running worker declares it", name)
+            elif now - old.orphaned_ms > ORPHAN_KEPT_MS:
                 await self.set(name, None)
-                logger.info("deleted the schedule %s, which the code no longer has", name)
 
     async def tick(
         self, name: str, now: int, new_number: Callable[[], str], when: Sequence[Compare]
     ) -> None:
         """Start a schedule's task if it is due, unless another worker does."""
         found = await self._store.get(self._key(name))
-        if found is None or (schedule := decode_schedule(found.value)).next_ms > now:
+        schedule = None if found is None else decode_schedule(found.value)
+        if schedule is None or schedule.next_ms > now or schedule.orphaned_ms:
             return
         last = None if schedule.overlaps else await self._queue.find(schedule.last_task or "-")
         starting: list[Operation] = []
@@ -109,7 +130,9 @@ class Schedules:
             old_timer = timer(decode_schedule(found.value))
             writes[old_timer] = Delete(old_timer)
         if new is not None:
-            writes |= {key: Put(key, encode(new)), timer(new): Put(timer(new), b"")}
+            writes[key] = Put(key, encode(new))
+        if new is not None and not new.orphaned_ms:
+            writes[timer(new)] = Put(timer(new), b"")
         unchanged = mod_revision(key) == (0 if found is None else found.mod_revision)
         result = await self._store.commit(when=[unchanged, *when], then=[*writes.values(), *then])
         return result.succeeded
@@ -118,6 +141,16 @@ class Schedules:
         if not name or not name.isprintable() or len(name.encode()) > NAME_BYTES_MAX:
             raise InvalidRequest(f"a schedule's name must be 1 to {NAME_BYTES_MAX} bytes of text")
         return self._keys.schedules + name.encode()
+
+
+def fingerprints(schedules: Mapping[str, StoredSchedule]) -> bytes:
+    """Return what a worker's key says of the schedules that its code declares."""
+    return b" ".join(_fingerprint(name, each) for name, each in schedules.items())
+
+
+def _fingerprint(name: str, schedule: StoredSchedule) -> bytes:
+    declared = replace(schedule, next_ms=0, last_task="", orphaned_ms=0)
+    return blake2b(name.encode() + encode(declared), digest_size=8).hexdigest().encode()
 
 
 def _timetable(schedule: StoredSchedule) -> object:

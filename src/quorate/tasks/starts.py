@@ -12,7 +12,6 @@ from quorate.ledger.task_records import (
     StoredCall,
     TaskState,
     encode,
-    name_number,
     timed_key,
 )
 from quorate.store.compare import value
@@ -33,14 +32,15 @@ class Start(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     def task_id(self, number: str) -> str:
         """Return an id that is right even if another task turns out to have the name."""
-        return f"{self.queue}-{name_number(self.call.name) or number}"
+        return f"{self.queue}-{self.call.name_number or number}"
 
     def operations(self, keys: QueueKeys, number: str, created_ms: int) -> list[Operation]:
         """Return the writes that store it under a number, unless its name is taken."""
-        call, name = encode(self.call), name_number(self.call.name)
+        call, name = encode(self.call), self.call.name_number
         due_ms = max(self.at_ms, created_ms + self.delay_ms)
         state = TaskState.DELAYED if due_ms > created_ms else TaskState.READY
-        progress = Progress(state, self.call.priority, len(call), name, created_ms, due_ms)
+        known = state, self.call.priority, len(call), name, created_ms, due_ms
+        progress = Progress(*known, run_after_ms=self.at_ms or (self.delay_ms and due_ms))
         puts = (Put(keys.call(number), call), *puts_of(keys, number, progress))
         if not name:
             return list(puts)

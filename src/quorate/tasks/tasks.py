@@ -18,8 +18,9 @@ from quorate.errors import (
     TaskFailed,
     TaskMissing,
 )
+from quorate.ledger.records import PlannedCall
 from quorate.ledger.redaction import described
-from quorate.ledger.task_records import TASKS_MAX, StoredCall, TaskState, name_number, split_id
+from quorate.ledger.task_records import BY_NAME, TASKS_MAX, StoredCall, TaskState, split_id
 from quorate.recipes.changes import wait_for_change
 from quorate.recipes.context import ClaimContext
 from quorate.runtime.concurrency.stopping import stopping_after
@@ -30,12 +31,13 @@ from quorate.store.ownership import note_server
 from quorate.store.types import Get, KeyValue, Operation, Put
 from quorate.tasks import inspection, transitions
 from quorate.tasks.calling import prepare
-from quorate.tasks.definition import DEFAULT_QUEUE, Timetable, start_of
+from quorate.tasks.definition import DEFAULT_QUEUE, Task, Timetable, start_of
 from quorate.tasks.info import QueueInfo, ScheduleInfo, TaskInfo, schedule_info, task_info
-from quorate.tasks.outbox.sources import Source, source_of
-from quorate.tasks.queue import Entry, TaskQueue, rules_in
+from quorate.tasks.outbox.outboxes import Backlog, Outboxes
+from quorate.tasks.outbox.sources import source_of
+from quorate.tasks.queue import Entry, TaskQueue, limits_of, rules_in
 from quorate.tasks.schedules import Schedules
-from quorate.tasks.starts import FREE, TAKEN
+from quorate.tasks.starts import FREE, TAKEN, Start
 from quorate.tasks.timing import TaskNumbers, now_ms
 from quorate.tasks.worker.worker import GRACE_SECONDS, Worker
 from quorate.transactions import Misfit
@@ -51,6 +53,7 @@ ARRIVAL_SECONDS: Final = 10.0
 RECHECK_SECONDS: Final = 5.0
 COUNTS_PER_QUOTA: Final = 50
 """While a queue fills, its producers count it about this often."""
+_LEAVE_NAME_FREE: Final = (TaskState.FAILED, TaskState.CANCELLED)
 
 
 @checked
@@ -65,7 +68,7 @@ class Tasks:
         self._queues: dict[str, TaskQueue] = {}
         self._quotas: dict[str, int] = {}
         self._is_server_noted = False
-        self._outboxes: list[Source] = []
+        self._outboxes = Outboxes(context.store)
         self._executor: Executor = LocalExecutor(context.scope)
         self._workers: dict[Worker, None] = {}
 
@@ -95,7 +98,7 @@ class Tasks:
         start = start_of(task, arguments, keywords)
         queue, number = self._queue(start.queue), self._numbers.next()
         operations = start.operations(queue.keys, number, await self._start_time())
-        if name := name_number(start.call.name):
+        if name := start.call.name_number:
             operations.append(Get(queue.keys.names + name.encode()))
         answer = await self._commit_within_quota(queue, operations)
         if name:
@@ -114,11 +117,12 @@ class Tasks:
 
         return start.task_id(number), writes
 
-    def id_of(self, name: str, *, queue: str = DEFAULT_QUEUE) -> str:
-        """Return an id that stands for the last task with a name."""
-        if not name:
-            raise InvalidRequest("a task's name can't be empty")
-        return self._queue(queue).keys.task_id(name_number(name))
+    def id_of(self, task: Task[..., Any]) -> str:
+        """Return an id that stands for the last start of `function.using(name=...)`."""
+        if not task.options.name:
+            raise InvalidRequest("this task has no name: give it one with using(name=...)")
+        call = StoredCall(task.path, b"", (), PlannedCall(), 0, 0, task.options.name)
+        return self._queue(task.options.queue).keys.task_id(call.name_number)
 
     async def info(self, task_id: str) -> TaskInfo:
         """Return the state of a task. Raises TaskMissing."""
@@ -140,7 +144,7 @@ class Tasks:
         queue, number = self._split(task_id)
         while True:
             revision = (await queue.page(queue.keys.rules, 1)).revision
-            if (found := await queue.find(number)) is not None:
+            if (found := await self._look_up(queue, number)) is not None:
                 if found[0].progress.state.is_finished:
                     return _result_of(task_id, found[0])
                 if not found[1].keep_ms:
@@ -245,7 +249,10 @@ class Tasks:
 
     async def queues(self) -> list[QueueInfo]:
         """Return the queues that have tasks, schedules, limits or workers."""
-        return list(await asyncio.gather(*map(inspection.describe, await self._some_queues())))
+        known, backlogs = await self._some_queues(), await self._outboxes.backlogs()
+        names = sorted({*backlogs, *(each.name for each in known)})
+        counts = (inspection.describe(self._queue(x), *backlogs.get(x, Backlog())) for x in names)
+        return list(await asyncio.gather(*counts))
 
     async def limit(
         self,
@@ -262,13 +269,7 @@ class Tasks:
         spread. With `max_tasks` stored tasks, finished ones included, `start` is refused. Raises
         InvalidRequest.
         """
-        if any(each is not None and each <= 0 for each in (concurrency, rate, per, max_tasks)):
-            raise InvalidRequest("the limits of a queue must be above 0: use `pause` to stop it")
-        limits = {
-            "concurrency": concurrency or 0,
-            "rate": (rate or 0) / per,
-            "max_tasks": max_tasks,
-        }
+        limits = limits_of(concurrency, rate, per, max_tasks)
         await self._queue(queue).change_rules(lambda rules: replace(rules, **limits))
         self._quotas[queue] = (await self._queue(queue).check_quota()).max_tasks
 
@@ -317,6 +318,7 @@ class Tasks:
             schedule_info(queue.keys, name, schedule)
             for queue in await self._some_queues()
             for name, schedule in (await Schedules(queue).all()).items()
+            if not schedule.orphaned_ms
         ]
 
     async def check(self, queue: str = "") -> list[Misfit]:
@@ -324,30 +326,35 @@ class Tasks:
 
         Call it with the code of a new release, before you deploy. It runs no task.
         """
-        found: list[Misfit] = []
+        found: dict[str, Misfit] = {}
 
         def note(identifier: str, state: str, call: StoredCall) -> None:
             try:
                 prepare(call)
             except Exception as error:  # noqa: BLE001  the validators of users' classes run
-                found.append(Misfit(identifier, call.name, state, described(error)))
+                found[identifier] = Misfit(identifier, call.name, state, described(error))
 
+        def note_row(identifier: str, start: Start) -> None:
+            if queue in {"", start.queue}:
+                note(identifier, TaskState.READY, start.call)
+
+        await self._outboxes.each_row(note_row)  # first, since a worker may move them meanwhile
         for each in await self._some_queues(queue):
             for name, schedule in (await Schedules(each).all()).items():
-                if not schedule.declared_in:  # the new code replaces the others
+                if not schedule.is_declared:  # the new code replaces the others
                     note(name, "schedule", schedule.call)
             for state in (TaskState.DELAYED, TaskState.READY, TaskState.RUNNING):
                 async for entry, call in inspection.each_task(each, state):
                     note(each.keys.task_id(entry.number), state, call)
-        return found
+        return list(found.values())
 
     def add_outbox(self, database: Any) -> None:
-        """Let `work` take the tasks that programs start in a database's transactions.
+        """Let this client find and run the tasks that start in a database's transactions.
 
         `database` is a SQLAlchemy engine, a Django database alias, a URL, or one of the client's
         databases. A store in PostgreSQL needs no such call for its own database.
         """
-        self._outboxes.append(source_of(database))
+        self._outboxes.add(source_of(database))
 
     def use_executor(self, children: Executor) -> None:
         """Let child processes run the tasks that `work` takes. The worker command does so."""
@@ -373,7 +380,7 @@ class Tasks:
         self._workers[worker] = None
         try:
             async with stopping_after(timeout):
-                await worker.run(queues, self._outboxes, grace)
+                await worker.run(queues, self._outboxes.sources, grace)
         finally:
             del self._workers[worker]
 
@@ -428,9 +435,18 @@ class Tasks:
 
     async def _find(self, task_id: str) -> tuple[TaskQueue, Entry, StoredCall]:
         queue, number = self._split(task_id)
-        if (found := await queue.find(number)) is None:
+        if (found := await self._look_up(queue, number)) is None:
             raise _missing(task_id)
         return queue, *found
+
+    async def _look_up(self, queue: TaskQueue, number: str) -> tuple[Entry, StoredCall] | None:
+        found = await queue.find(number)
+        # A name that is free again may have a newer task by now.
+        is_free = found is not None and found[0].progress.state in _LEAVE_NAME_FREE
+        if self._outboxes.sources and (found is None or (is_free and number.startswith(BY_NAME))):
+            await self._outboxes.collect(queue, number)
+            return await queue.find(number)
+        return found
 
 
 class TaskHandle(Generic[Result]):
@@ -474,5 +490,5 @@ def _result_of(task_id: str, entry: Entry) -> Any:
 def _missing(task_id: str) -> TaskMissing:
     return TaskMissing(
         f"there is no task {task_id}: its record has expired, its transaction has not committed, "
-        "or no worker has taken it from the outbox yet"
+        "or it waits in an outbox that this client does not know"
     )

@@ -17,6 +17,8 @@ from quorate.transactions.steps.retries import Cause, Failure, Retry
 FAILED_KEEP_MS: Final = 7 * 24 * 3600 * 1000
 CANCELLED_KEEP_MS: Final = 24 * 3600 * 1000
 RESULT_BYTES_MAX: Final = 1024 * 1024
+EARLIER_ERRORS: Final = 10
+EARLIER_CHARACTERS: Final = 200
 CRASHES_MAX: Final = 5
 """A task fails once so many of its tries have died with their process, whatever its policy."""
 INCOMPATIBLE_RETRY: Final = Retry(tries=70, pause=1, longest_pause=80)
@@ -32,6 +34,7 @@ def started(progress: Progress, worker: str, host: str, now_ms: int) -> Progress
         worker=worker,
         host=host,
         started_ms=now_ms,
+        first_started_ms=progress.first_started_ms or now_ms,
         ended_ms=0,
     )
 
@@ -40,14 +43,10 @@ def after_try(
     progress: Progress, call: StoredCall, outcome: Outcome, now_ms: int, randomness: Randomness
 ) -> Progress:
     """Return the progress of a running task whose code has stopped."""
-    if isinstance(outcome, bytes) and len(outcome) > RESULT_BYTES_MAX:
-        outcome = Failure(
-            Cause.PERMANENT,
-            f"it has returned {len(outcome):,} bytes, but the limit is {RESULT_BYTES_MAX:,}: "
-            "return an id or a file name instead",
-        )
+    if isinstance(outcome, bytes) and (problem := result_too_large(outcome)):
+        outcome = Failure(Cause.PERMANENT, problem)
     if isinstance(outcome, bytes):
-        done = replace(progress, result=outcome, error="", error_class="", traceback="")
+        done = replace(_with_error(progress, ""), result=outcome)
         return _finished(done, TaskState.SUCCEEDED, now_ms, call.keep_ms)
     if outcome.cause is Cause.CRASH:
         return after_crash(progress, outcome.text, now_ms)
@@ -55,9 +54,7 @@ def after_try(
         return cancelled(progress, now_ms)
     if outcome.cause in {Cause.STOPPED, Cause.POSTPONED}:
         return _waiting(progress, now_ms, outcome.retry_after)
-    progress = replace(
-        progress, error=outcome.text, error_class=outcome.error_class, traceback=outcome.traceback
-    )
+    progress = _with_error(progress, outcome.text, outcome.error_class, outcome.traceback)
     if outcome.cause is Cause.INCOMPATIBLE:
         # The function has not run, so that was no try.
         progress = replace(progress, rejections=progress.rejections + 1, tries=progress.tries - 1)
@@ -70,12 +67,22 @@ def after_try(
     return _waiting(progress, now_ms, pause)
 
 
+def result_too_large(encoded: bytes) -> str:
+    """Return why a result can't be stored, or an empty text."""
+    if len(encoded) <= RESULT_BYTES_MAX:
+        return ""
+    return (
+        f"it has returned {len(encoded):,} bytes, but the limit is {RESULT_BYTES_MAX:,}: return an "
+        "id or a file name instead"
+    )
+
+
 def after_crash(progress: Progress, reason: str, now_ms: int) -> Progress:
     """Return the progress of a running task whose process is gone."""
     if progress.is_cancelling:
         return cancelled(progress, now_ms)
     crashes = progress.crashes + 1
-    progress = replace(progress, crashes=crashes, error=reason, error_class="", traceback="")
+    progress = replace(_with_error(progress, reason), crashes=crashes)
     if crashes < CRASHES_MAX:
         return _waiting(progress, now_ms, 0)
     progress = replace(progress, error=f"{crashes} of its tries were lost; the last time, {reason}")
@@ -92,6 +99,14 @@ def retried(progress: Progress, now_ms: int) -> Progress:
     if progress.state.is_finished:
         progress = replace(progress, failures=0, crashes=0, rejections=0, expires_ms=0)
     return replace(progress, state=TaskState.READY, due_ms=now_ms)
+
+
+def _with_error(progress: Progress, text: str, kind: str = "", traceback: str = "") -> Progress:
+    earlier = progress.earlier_errors
+    if progress.error:
+        earlier = (*earlier, (progress.error_class, progress.error[:EARLIER_CHARACTERS]))
+    last = {"error": text, "error_class": kind, "traceback": traceback}
+    return replace(progress, earlier_errors=earlier[-EARLIER_ERRORS:], **last)
 
 
 def _waiting(progress: Progress, now_ms: int, seconds: float) -> Progress:

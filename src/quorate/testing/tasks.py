@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import sys
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -17,12 +17,13 @@ from quorate.runtime.interpreter.callbacks import finished
 from quorate.runtime.real.ports import RealClock, RealRandomness
 from quorate.tasks import inspection, timing, transitions
 from quorate.tasks.calling import TaskJob
-from quorate.tasks.definition import declarations, milliseconds
+from quorate.tasks.definition import declared_schedules, milliseconds
 from quorate.tasks.info import TaskInfo, task_info
 from quorate.tasks.outbox import table
 from quorate.tasks.queue import Entry, TaskQueue
 from quorate.tasks.schedules import Schedules
 from quorate.tasks.worker import keeper
+from quorate.tasks.worker.worker import declared_queues
 from quorate.transactions.steps import threads
 from quorate.transactions.steps.execution import Outcome, encoded_result
 from quorate.transactions.steps.retries import FailedTryError
@@ -55,10 +56,9 @@ class TaskRunner:
         """Store the schedules that the imported code declares, as a worker does when it starts."""
         for backend in _django_backends():
             backend.load_tasks()
-        for name, each in list(declarations.items()):
-            if each.timetable is not None:
-                schedules = Schedules(TaskQueue(self._store, each.queue))
-                self._call(partial(schedules.set, name, each.timetable.stored(each.start())))
+        for queue in declared_queues():
+            for name, schedule in declared_schedules(queue).items():
+                self._call(partial(Schedules(TaskQueue(self._store, queue)).set, name, schedule))
 
     def waiting(self) -> list[TaskInfo]:
         """Return the tasks that are ready or delayed, oldest first."""
@@ -118,7 +118,7 @@ class TaskRunner:
         job = TaskJob.of(queue.keys, entry.number, entry.progress, call)
         outcome: Outcome
         try:
-            with job.trying() as prepared:
+            with job.trying() as prepared, _running_commit_hooks():
                 outcome, cause = encoded_result(job, _completed(prepared.invoke())), None
         except FailedTryError as error:
             outcome, cause = error.failure, error.__cause__
@@ -141,8 +141,8 @@ class TaskRunner:
 
 
 @contextmanager
-def task_runner(url: str) -> Iterator[TaskRunner]:
-    """Provide a runner for a store of the test's own. Afterwards the clock is as it was."""
+def task_runner(url: str = "memory:") -> Iterator[TaskRunner]:
+    """Provide a runner for a store of the test's own, as the fixture `quorate_tasks` does."""
     with Client(url) as client:
         backends = [type(each) for each in _django_backends()]
         for backend in backends:
@@ -153,6 +153,19 @@ def task_runner(url: str) -> Iterator[TaskRunner]:
             timing.skipped.milliseconds = 0
             for backend in backends:
                 backend.client_in_test = None
+
+
+@contextmanager
+def _running_commit_hooks() -> Iterator[None]:
+    """Call what the body gives to Django's `on_commit`: the test's transaction never commits."""
+    with ExitStack() as stack:
+        for connection in _django_connections():
+            if connection.in_atomic_block:
+                from django.test import TestCase
+
+                capture = TestCase.captureOnCommitCallbacks(using=connection.alias, execute=True)
+                stack.enter_context(capture)
+        yield
 
 
 def _completed(result: Any) -> object:

@@ -24,9 +24,10 @@ django.setup()
 
 from django.core.management import call_command  # noqa: E402
 from django.db import transaction  # noqa: E402
+from django.test.utils import setup_test_environment, teardown_test_environment  # noqa: E402
 from django.utils import timezone  # noqa: E402
 
-from quorate.drivers.django_tasks import api, task  # noqa: E402
+from quorate.drivers.django_tasks import Backend, api, task  # noqa: E402
 from quorate.tasks import Retry  # noqa: E402
 
 call_command("migrate", verbosity=0)
@@ -105,8 +106,50 @@ def test_a_failure_is_reported_once_after_the_last_try(quorate_tasks) -> None:
     api.signals.task_finished.disconnect(finished)
     result.refresh()
     assert (ran, result.status, result.attempts) == (["FAILED"], "FAILED", 3)
-    assert result.errors[0].exception_class is LookupError
-    assert "sold out" in result.errors[0].traceback
+    assert [each.exception_class for each in result.errors] == [LookupError] * 3
+    assert "in fails" in result.errors[-1].traceback
+    assert result.enqueued_at <= result.started_at < result.last_attempted_at
+
+
+def with_a_hook() -> None:
+    transaction.on_commit(lambda: ran.append("hook"))
+
+
+assigned = api.base.task(with_a_hook)
+
+
+def test_a_task_under_another_name_runs_with_its_commit_hooks(quorate_tasks) -> None:
+    assigned.enqueue()
+    quorate_tasks.run()
+    assert ran == ["hook"]
+
+
+def test_the_result_of_a_task_that_the_code_has_lost_does_not_exist(
+    quorate_tasks, monkeypatch
+) -> None:
+    result = plain.enqueue(1)
+    quorate_tasks.run()
+    monkeypatch.delitem(globals(), "plain")
+    with pytest.raises(api.exceptions.TaskResultDoesNotExist):
+        result.refresh()
+
+
+def test_under_the_test_runner_of_django_no_call_reaches_the_real_store() -> None:
+    setup_test_environment()
+    try:
+        result = plain.enqueue(1)
+        result.refresh()
+        assert (result.status, plain.get_backend().client.url) == ("READY", "memory:")
+    finally:
+        teardown_test_environment()
+
+
+def test_the_check_reports_invalid_limits() -> None:
+    backend = Backend(
+        "other",
+        {"OPTIONS": {**settings.TASKS["default"]["OPTIONS"], "LIMITS": {"a": {"rate": "9/m"}}}},
+    )
+    assert "rate must be a number" in backend.check()[0].msg
 
 
 def test_a_schedule_ticks_while_time_is_skipped(quorate_tasks) -> None:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import atexit
 import os
+import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, ClassVar, Final
 from urllib.parse import quote, urlencode
 
@@ -28,11 +29,12 @@ from quorate.drivers.django_tasks.api import (
     signals,
     task_backends,
 )
-from quorate.drivers.django_tasks.definition import Task, declare, new_result, start_of
+from quorate.drivers.django_tasks.definition import Task, declare, new_result, start_of, task_of
 from quorate.errors import InvalidRequest, TaskMissing
 from quorate.ledger.task_records import TaskState
 from quorate.platforms.forks import free_in_child
 from quorate.tasks.outbox import table
+from quorate.tasks.queue import limits_of
 from quorate.transactions.encoding import values
 from quorate.transactions.steps.functions import function_at
 
@@ -78,6 +80,9 @@ class Backend(BaseTaskBackend):
     @property
     def url(self) -> str | None:
         """The store: the option `URL`, or QUORATE_URL, or the project's own PostgreSQL."""
+        # Tests must not use the real store. Django's runner gives them an outbox for mail.
+        if hasattr(sys.modules.get("django.core.mail"), "outbox"):
+            return "memory:"
         given = self.options.get("URL") or os.environ.get("QUORATE_URL")
         return given or _url_of(connections[self.databases[0]])
 
@@ -91,6 +96,8 @@ class Backend(BaseTaskBackend):
             if key not in _clients:
                 _clients[key] = Client(key[1])
                 atexit.register(_close, key)
+                for alias in self.databases if key[1] != "memory:" else ():
+                    _clients[key].tasks.add_outbox(alias)
             return _clients[key]
 
     def enqueue(self, task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
@@ -115,15 +122,17 @@ class Backend(BaseTaskBackend):
             return self._stored_result(result_id)
         if waiting is None:
             raise exceptions.TaskResultDoesNotExist(result_id)
-        given = values.decode(waiting.call.arguments)
-        return new_result(_task_at(waiting.call.function, result_id), result_id, *given)
+        _, start, age_ms = waiting  # its transaction is still open
+        task, given = _task_at(start.call.function, result_id), values.decode(start.call.arguments)
+        enqueued_at = timezone.now() - timedelta(milliseconds=age_ms)
+        return new_result(task, result_id, *given, enqueued_at=enqueued_at)
 
     def check(self, **_: object) -> list[checks.CheckMessage]:
-        """Report a missing app, and schedules that are invalid."""
+        """Report a missing app, and options that are invalid."""
         if not apps.is_installed(APP):
             return [checks.Error("add 'quorate.tasks.django' to INSTALLED_APPS", id="quorate.E001")]
         try:
-            self._declare_schedules()
+            self._read_options()
         except ImproperlyConfigured as error:
             return [checks.Error(str(error), id="quorate.E002")]
         return []
@@ -131,13 +140,23 @@ class Backend(BaseTaskBackend):
     def load_tasks(self) -> None:
         """Import the module `tasks` of each app, and note the schedules, for a worker."""
         autodiscover_modules("tasks")
-        self._declare_schedules()
+        self._read_options()
 
-    def _declare_schedules(self) -> None:
+    def _read_options(self) -> None:
+        """Declare the schedules. Raises ImproperlyConfigured for them and for the other options."""
+        if any(each.url != self.url for each in configured_backends()):
+            raise ImproperlyConfigured("all of Quorate's backends in TASKS must have the same URL")
+        for queue, limits in self.limits.items():
+            try:
+                limits_of(**limits)
+            except (InvalidRequest, TypeError) as error:
+                raise ImproperlyConfigured(
+                    f"the LIMITS of {queue!r} are invalid: {error}"
+                ) from error
         for name, schedule in self.options.get("SCHEDULES", {}).items():
             when = dict(schedule)
             try:
-                declare(name, import_string(when.pop("task")), APP, when)
+                declare(name, import_string(when.pop("task")), when)
             except (InvalidRequest, ImportError, LookupError, TypeError, AttributeError) as error:
                 raise ImproperlyConfigured(
                     f"the schedule {name!r} is invalid: {error!r}"
@@ -146,21 +165,26 @@ class Backend(BaseTaskBackend):
     def _stored_result(self, result_id: str) -> Any:
         tasks = self.client.tasks
         info = tasks.info(result_id)
-        task = _task_at(info.function, result_id).using(
-            queue_name=info.queue, priority=info.priority
-        )
-        errors = []
-        if info.error or info.state is TaskState.CANCELLED:
-            kind = "TaskCancelled" if info.state is TaskState.CANCELLED else "TaskFailed"
-            path, text = info.error_class or f"quorate.{kind}", info.traceback or info.error
-            errors = [base.TaskError(exception_class_path=path, traceback=text)]
+        task = _task_at(info.function, result_id)
+        task = task.using(priority=info.priority, run_after=_local(info.run_after))
+        if info.queue in self.queues or not self.queues:
+            task = task.using(queue_name=info.queue)
+        raised = [*info.earlier_errors]
+        if info.state is TaskState.CANCELLED:
+            raised.append(("quorate.TaskCancelled", "it was cancelled"))
+        elif info.error:
+            raised.append((info.error_class, info.traceback or info.error))
+        errors = [
+            base.TaskError(exception_class_path=path or "quorate.TaskFailed", traceback=text)
+            for path, text in raised
+        ]
         result = new_result(
             task,
             result_id,
             *tasks.arguments(result_id),
             status=_STATUSES.get(info.state, base.TaskResultStatus.READY),
             enqueued_at=_local(info.created),
-            started_at=_local(info.started),
+            started_at=_local(info.first_started),
             last_attempted_at=_local(info.started),
             finished_at=_local(info.ended) if info.state.is_finished else None,
             errors=errors,
@@ -177,10 +201,10 @@ def configured_backends() -> Iterator[Backend]:
 
 
 def _task_at(path: str, result_id: str) -> Any:
-    found = function_at(path)
-    if not isinstance(found, base.Task):
-        raise exceptions.TaskResultDoesNotExist(f"{result_id} is not a task of Django")
-    return found
+    try:
+        return task_of(function_at(path))
+    except InvalidRequest as error:
+        raise exceptions.TaskResultDoesNotExist(f"{result_id}: {error}") from error
 
 
 def _local(moment: datetime | None) -> datetime | None:

@@ -16,19 +16,21 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from quorate.errors import QuorateError
 from quorate.ledger.redaction import described
-from quorate.ledger.task_records import split_id
+from quorate.ledger.task_records import number_in, split_id
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.standby import Standby
 from quorate.store.compare import mod_revision, version
-from quorate.store.types import Commit, Compare, Delete, Put
+from quorate.store.types import Commit, Compare, Content, Delete, Put
 from quorate.tasks.outbox.sources import Source
-from quorate.tasks.outbox.table import DIALECTS, TABLE, start_in_row
+from quorate.tasks.outbox.table import DIALECTS, TABLE, matching, start_in_row
 from quorate.tasks.queue import TaskQueue
+from quorate.tasks.starts import Start
 from quorate.tasks.timing import now_ms
 from quorate.tasks.worker.membership import TTL_SECONDS, Membership, outlast
 
@@ -41,8 +43,11 @@ CLEAN_SECONDS: Final = 10.0
 LOOKBACK_SECONDS: Final = 1.0
 """Rows are numbered at their insert, and become visible at their commit. So a read goes back to the
 rows of a moment ago, and not to the beginning: there an old snapshot keeps all deleted rows."""
+MOVES_PER_COMMIT: Final = 20
+SHARED_ROW_BYTES: Final = 16 * 1024
 FULL_READ_SHARE: Final = 50
-"""The rows of longer transactions are found by full reads, which take at most 1/50 of the time."""
+"""Full reads find the rows of longer transactions, and high priorities behind a backlog. They take
+at most 1/50 of the time."""
 RETRY_SECONDS: Final = 2.0
 OWN_LOOK_SECONDS: Final = 15.0
 """How often a worker looks whatever its place in line: its `localhost` may be another database."""
@@ -51,8 +56,14 @@ QUERY_SECONDS: Final = 60.0
 logger: logging.Logger = logging.getLogger("quorate.worker")
 
 
-class _DatabaseError(Exception):
+class OutboxError(Exception):
     """The outbox can't be read or changed."""
+
+
+class _Move(NamedTuple):
+    number: str
+    seq: int
+    write: Commit
 
 
 class Relay:
@@ -75,9 +86,12 @@ class Relay:
         self._seen: deque[tuple[float, int]] = deque([(0.0, 0)])
         """The highest `seq` so far, at some recent times."""
 
-    async def run(self, context: ClaimContext, member: Membership) -> None:
-        """Move rows whenever it is this worker's turn, until this is cancelled."""
-        database = blake2b(self._source.name.encode(), digest_size=8).hexdigest()
+    async def run(self, context: ClaimContext, member: Membership, namesakes: int) -> None:
+        """Move rows whenever it is this worker's turn, until this is cancelled.
+
+        `namesakes` is how many of the worker's earlier sources have the same name.
+        """
+        database = blake2b(f"{self._source.name} {namesakes}".encode(), digest_size=8).hexdigest()
         line = Standby(context, self._queue.keys.outbox + f"{database}/".encode(), TTL_SECONDS)
         last_error = ""
         try:
@@ -85,7 +99,7 @@ class Relay:
                 try:
                     await outlast(lambda: self._take_turn(line, member))
                     last_error = ""
-                except _DatabaseError as error:
+                except OutboxError as error:
                     if str(error) != last_error:
                         logger.warning("can't use the outbox in %s: %s", self._source.name, error)
                     last_error, self._has_table = str(error), False
@@ -115,7 +129,7 @@ class Relay:
     async def has_table(self) -> bool:
         """Return whether the database has an outbox."""
         if not self._has_table:
-            self._has_table = bool(await self._run(DIALECTS[self._source.dialect].exists))
+            self._has_table = bool(await ask(self._source, DIALECTS[self._source.dialect].exists))
         return self._has_table
 
     async def move(
@@ -125,26 +139,44 @@ class Relay:
         now = asyncio.get_running_loop().time
         if len(self._moved) >= PAGE or now() >= self._clean_at or self._deleted:
             await self.clean()
-        if self._epoch is None:  # before the rows are read
-            found = await self._store.get(self._epoch_key)
-            self._epoch = 0 if found is None else found.mod_revision
-        when = [mod_revision(self._epoch_key) == self._epoch, version(self._queue.keys.full) == 0]
+        when = [await self._same_epoch(), version(self._queue.keys.full) == 0, *guard]
         rows = await self._read()
         if not rows:
             return 0
-        store_ms = await now_ms(self._store)
-        moves = [self._move_row(row, store_ms, [*when, *guard]) for row in rows]
-        outcomes = await asyncio.gather(*moves, return_exceptions=True)
         self._clean_at = min(self._clean_at, now() + CLEAN_SECONDS)
-        if any(each is not True for each in outcomes):
+        try:
+            is_moved = await self._move_rows(rows, when)
+        except QuorateError:
+            self._full_read_at = 0.0
+            raise
+        if not is_moved:
             self._epoch, self._full_read_at = None, 0.0
-            for error in (each for each in outcomes if isinstance(each, BaseException)):
-                raise error
             await refresh_guard()
             if await self._store.get(self._queue.keys.full) is not None:
                 await asyncio.sleep(RETRY_SECONDS)  # the rows wait where they are
                 await self._queue.check_quota()
         return len(rows)
+
+    async def move_one(self, number: str) -> None:
+        """Move the rows with a task's number or name. A worker deletes them later."""
+        while True:
+            when = [await self._same_epoch()]
+            rows = await self._select(f"{matching(number)} ORDER BY seq")
+            if await self._move_rows(rows, when):
+                return
+            self._epoch = None
+
+    async def backlog(self) -> tuple[int, int]:
+        """Return how many rows are not in the store yet, and the age of the oldest in ms."""
+        markers = await self._queue.page(self._marker(""), 10 * PAGE, Content.KEYS)
+        moved = _none_of(number_in(each.key) for each in markers.items)
+        dialect = DIALECTS[self._source.dialect]
+        ((rows, age_ms),) = await ask(
+            self._source,
+            f"SELECT count(*), max({dialect.age_ms}) FROM {TABLE} "
+            f"WHERE {dialect.is_primary} AND queue = '{self._queue.name}'{moved}",
+        )
+        return int(rows), int(age_ms or 0)
 
     async def clean(self) -> None:
         """Delete the rows that were moved, and then their markers."""
@@ -157,7 +189,7 @@ class Relay:
             seqs = ", ".join(map(str, rows.values()))
             filters = [f"queue = '{queue}' AND seq IN ({seqs}) AND number IN ({_listed(rows)})"]
         if rows:
-            await self._run(*(f"DELETE FROM {TABLE} WHERE {each}" for each in filters))
+            await ask(self._source, *(f"DELETE FROM {TABLE} WHERE {each}" for each in filters))
         self._deleted += rows
         self._moved, self._clean_at = {}, math.inf
         while self._deleted:
@@ -166,56 +198,85 @@ class Relay:
             self._epoch = result.revision
             del self._deleted[:PAGE]
 
+    async def _same_epoch(self) -> Compare:
+        """Return the condition for moving rows that are read from now on."""
+        if self._epoch is None:
+            found = await self._store.get(self._epoch_key)
+            self._epoch = 0 if found is None else found.mod_revision
+        return mod_revision(self._epoch_key) == self._epoch
+
     async def _read(self) -> Sequence[Any]:
         now, seen = asyncio.get_running_loop().time, self._seen
-        began = now()
+        began, new = now(), _none_of((*self._moved, *self._unreadable))
         while len(seen) > 1 and seen[1][0] <= began - LOOKBACK_SECONDS:
             seen.popleft()
-        is_full = began >= self._full_read_at
-        dialect = DIALECTS[self._source.dialect]
-        known = [*self._moved, *self._unreadable]
-        rows = await self._run(
-            f"SELECT seq, number, task, {dialect.age_ms} FROM {TABLE} WHERE {dialect.is_primary} "
-            f"AND queue = '{self._queue.name}' AND seq > {0 if is_full else seen[0][1]} "
-            + (f"AND number NOT IN ({_listed(known)}) " if known else "")
-            + f"ORDER BY seq LIMIT {PAGE}"
-        )
-        highest = rows[-1][0] if rows else 0
-        if is_full:
+        if began < self._full_read_at:
+            rows = await self._select(f"seq > {seen[0][1]}{new} ORDER BY seq")
+        else:
+            rows = await self._select(f"seq > 0{new} ORDER BY priority DESC, seq")
             self._full_read_at = now() + (now() - began) * FULL_READ_SHARE
-            if len(rows) == PAGE:  # the next reads go on from here
-                self._seen = deque([(0.0, min(highest, seen[0][1]))])
-        if highest > self._seen[-1][1]:
-            self._seen.append((began, highest))
+            if len(rows) == PAGE:  # there are more, and the next reads begin with these
+                self._seen = deque([(0.0, min(seen[0][1], *(row[0] for row in rows)))])
+                return rows
+        if (highest := max((row[0] for row in rows), default=0)) > seen[-1][1]:
+            seen.append((began, highest))
         return rows
 
-    async def _move_row(self, row: Any, store_ms: int, when: list[Compare]) -> bool:
-        seq, number, task, age_ms = row
-        try:
-            start = start_in_row(task)
-            if split_id(self._queue.keys.task_id(number)) is None:
-                raise ValueError("its number is invalid")  # noqa: TRY301  as for its task
-        except (ValueError, msgspec.DecodeError) as error:
-            logger.error("row %s of %s is no task, and stays there: %s", seq, TABLE, error)  # noqa: TRY400  the text says it all
-            self._unreadable[number] = None
-            return True
-        created_ms = store_ms - max(int(age_ms), 0)
-        marker = self._marker(number)
-        writes = (*start.operations(self._queue.keys, number, created_ms), Put(marker, b""))
-        result = await self._store.commit(when=when, then=[Commit((version(marker) == 0,), writes)])
-        if result.succeeded:
-            self._moved[number] = int(seq)
-        return result.succeeded
+    async def _select(self, wanted: str) -> Sequence[Any]:
+        dialect = DIALECTS[self._source.dialect]
+        return await ask(
+            self._source,
+            f"SELECT seq, number, task, {dialect.age_ms} FROM {TABLE} WHERE {dialect.is_primary} "
+            f"AND queue = '{self._queue.name}' AND {wanted} LIMIT {PAGE}",
+        )
+
+    async def _move_rows(self, rows: Sequence[Any], when: list[Compare]) -> bool:
+        """Store the tasks of rows. Return False if a condition did not hold for some."""
+        store_ms = await now_ms(self._store)
+        alone: list[list[_Move]] = []
+        together: list[_Move] = []
+        for seq, number, task, age_ms in rows:
+            if (start := self._start_in(seq, number, task)) is not None:
+                marker, created_ms = self._marker(number), store_ms - max(int(age_ms), 0)
+                writes = (*start.operations(self._queue.keys, number, created_ms), Put(marker, b""))
+                move = _Move(number, int(seq), Commit((version(marker) == 0,), writes))
+                # A commit checks all names before it writes one.
+                if start.call.name or len(task) > SHARED_ROW_BYTES:
+                    alone.append([move])
+                else:
+                    together.append(move)
+
+        async def commit(moves: list[_Move]) -> bool:
+            result = await self._store.commit(when=when, then=[each.write for each in moves])
+            self._moved.update((each.number, each.seq) for each in moves if result.succeeded)
+            return result.succeeded
+
+        firsts = range(0, len(together), MOVES_PER_COMMIT)
+        groups = [*alone, *(together[at : at + MOVES_PER_COMMIT] for at in firsts)]
+        outcomes = await asyncio.gather(*map(commit, groups), return_exceptions=True)
+        for error in (each for each in outcomes if isinstance(each, BaseException)):
+            raise error
+        return all(outcomes)
+
+    def _start_in(self, seq: int, number: str, task: str) -> Start | None:
+        with suppress(ValueError, msgspec.DecodeError):
+            if split_id(self._queue.keys.task_id(number)) is not None:
+                return start_in_row(task)
+        logger.error("row %s of the table %s is not a task, and stays there", seq, TABLE)
+        self._unreadable[number] = None
+        return None
 
     def _marker(self, number: str) -> bytes:
         return self._queue.keys.outbox + b"moved/" + number.encode()
 
-    async def _run(self, *statements: str) -> Sequence[Any]:
-        try:
-            async with asyncio.timeout(QUERY_SECONDS):
-                return await self._source.run(*statements)
-        except Exception as error:
-            raise _DatabaseError(described(error).partition("\n")[0]) from error
+
+async def ask(source: Source, *statements: str) -> Sequence[Any]:
+    """Run statements in an outbox's database. Raises OutboxError."""
+    try:
+        async with asyncio.timeout(QUERY_SECONDS):
+            return await source.run(*statements)
+    except Exception as error:
+        raise OutboxError(described(error).partition("\n")[0]) from error
 
 
 async def _turn_in(line: Standby) -> bool | None:
@@ -224,6 +285,11 @@ async def _turn_in(line: Standby) -> bool | None:
         async with asyncio.timeout(OWN_LOOK_SECONDS):
             return await line.wait()
     return None
+
+
+def _none_of(numbers: Iterable[str]) -> str:
+    listed = _listed(numbers)
+    return listed and f" AND number NOT IN ({listed})"
 
 
 def _listed(numbers: Iterable[str]) -> str:

@@ -1,7 +1,7 @@
 """The table `quorate_outbox`, and the insert that a program makes on its own connection.
 
 Statements have no parameters, so they are the same for all drivers. Their values are a checked
-queue name, hexadecimal digits and base64.
+queue name, numbers and base64.
 """
 
 from __future__ import annotations
@@ -39,6 +39,8 @@ _IN_POSTGRESQL: Final = f"""CREATE TABLE IF NOT EXISTS {TABLE} (
     seq bigint GENERATED ALWAYS AS IDENTITY,
     queue text NOT NULL,
     number text NOT NULL,
+    name text NOT NULL,
+    priority smallint NOT NULL,
     task text NOT NULL,
     created timestamptz NOT NULL DEFAULT clock_timestamp(),
     PRIMARY KEY (queue, seq)
@@ -47,6 +49,8 @@ _IN_MYSQL: Final = f"""CREATE TABLE IF NOT EXISTS {TABLE} (
     seq bigint AUTO_INCREMENT PRIMARY KEY,
     queue varchar(36) NOT NULL,
     number char(26) NOT NULL,
+    name varchar(26) NOT NULL,
+    priority smallint NOT NULL,
     task mediumtext NOT NULL,
     created timestamp(3) NOT NULL DEFAULT CURRENT_TIMESTAMP(3),
     KEY (queue, seq)
@@ -55,6 +59,8 @@ _IN_SQLITE: Final = f"""CREATE TABLE IF NOT EXISTS {TABLE} (
     seq INTEGER PRIMARY KEY AUTOINCREMENT,
     queue TEXT NOT NULL,
     number TEXT NOT NULL,
+    name TEXT NOT NULL,
+    priority INTEGER NOT NULL,
     task TEXT NOT NULL,
     created REAL NOT NULL DEFAULT (julianday('now'))
 )"""
@@ -122,16 +128,19 @@ async def insert_async(connection: object, start: Start) -> str:
     return start.task_id(number)
 
 
-def find(connection: object, task_id: str) -> Start | None:
-    """Return a task by its id if its row is still in the outbox."""
+def find(connection: Any, task_id: str) -> tuple[str, Start, int] | None:
+    """Return the number, the task and the age in ms of the newest row with an id, if any."""
     if (parts := split_id(task_id)) is None:
         return None
-    query = f"SELECT number, task FROM {TABLE} WHERE queue = '{parts[0]}'"
-    by_number = "" if parts[1].startswith(BY_NAME) else f" AND number = '{parts[1]}'"
-    starts = (
-        (number, start_in_row(task)) for number, task in execute(connection, query + by_number)
-    )
-    return next((start for number, start in starts if start.task_id(number) == task_id), None)
+    columns = f"number, task, {DIALECTS[dialect_of(connection)].age_ms}"
+    wanted = f"queue = '{parts[0]}' AND {matching(parts[1])} ORDER BY seq DESC LIMIT 1"
+    rows = execute(connection, f"SELECT {columns} FROM {TABLE} WHERE {wanted}")
+    return next(((number, start_in_row(task), int(age)) for number, task, age in rows), None)
+
+
+def matching(number: str) -> str:
+    """Return the condition for the rows of a task's number, or of that of a name."""
+    return f"{'name' if number.startswith(BY_NAME) else 'number'} = '{number}'"
 
 
 def take_all(connection: object) -> list[tuple[str, Start]]:
@@ -155,9 +164,9 @@ def _insert(start: Start, number: str) -> str:
             "enlisted a database with undo=True: use tx.start, or Django's on_commit"
         )
     task = base64.b64encode(encode(start)).decode()
-    return (
-        f"INSERT INTO {TABLE} (queue, number, task) VALUES ('{start.queue}', '{number}', '{task}')"
-    )
+    name, priority = start.call.name_number, start.call.priority
+    row = f"'{start.queue}', '{number}', '{name}', {priority:d}, '{task}'"
+    return f"INSERT INTO {TABLE} (queue, number, name, priority, task) VALUES ({row})"
 
 
 def dialect_of(connection: Any) -> str:

@@ -113,6 +113,7 @@ class Feed:
         self._tried: dict[bytes, int] = {}
         """The keys that this worker has claimed, or tries to, with their revisions."""
         self._claims = 0
+        self._steps_back = False
         self._group: _Group | None = None
         """The one that has not been sent yet."""
         self._spread = 1.0
@@ -152,6 +153,11 @@ class Feed:
             self._wanted.set()
         return claimed
 
+    def step_back(self) -> None:
+        """Go to the end of the line, so that another worker gets the next task."""
+        self._steps_back = True
+        resolve(self._must_read, None)
+
     async def run(self) -> None:
         """Keep the next tasks at hand, until this is cancelled."""
         try:
@@ -167,6 +173,9 @@ class Feed:
             while self._line.key is None and not self._needs_tasks():
                 self._wanted.clear()
                 await self._wanted.wait()
+            if self._steps_back:
+                self._line.leave()
+                is_first = self._steps_back = False
             revision, blocked = await self._read()
             if found := len(self._heads):
                 self._offer()

@@ -31,6 +31,8 @@ DELETED_PER_COMMIT: Final = 20
 """Each task has up to six operations, and etcd accepts 128."""
 ROUND_SECONDS: Final = 3.0
 """How often it looks for the tasks of dead workers, and for those that have expired."""
+SCHEDULES_SECONDS: Final = 15.0
+"""How often it compares the declared schedules with those of the running workers."""
 
 logger: logging.Logger = logging.getLogger("quorate.worker")
 
@@ -38,10 +40,10 @@ logger: logging.Logger = logging.getLogger("quorate.worker")
 async def keep(member: Membership, numbers: TaskNumbers) -> None:
     """Look after a queue whenever it is this worker's turn, until this is cancelled."""
     queue, loop = member.queue, asyncio.get_running_loop()
-    round_at = 0.0
+    round_at = schedules_at = 0.0
 
     async def step() -> None:
-        nonlocal round_at
+        nonlocal round_at, schedules_at
         is_first = await member.line.wait()
         if has_round := loop.time() >= round_at:
             round_at = loop.time() + ROUND_SECONDS
@@ -49,6 +51,9 @@ async def keep(member: Membership, numbers: TaskNumbers) -> None:
         if member.is_held:
             await asyncio.sleep(ROUND_SECONDS)
             return
+        if is_first and loop.time() >= schedules_at:
+            await Schedules(queue).reconcile(member.schedules)
+            schedules_at = loop.time() + SCHEDULES_SECONDS
         if has_round:
             await recover(queue, member.guard)
         next_ms, revision = await fire_timers(queue, numbers, member.guard)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, TypeVar
 
 from quorate.errors import InvalidRequest, PermissionDenied, QuorateError, Unauthenticated
+from quorate.ledger.task_records import StoredSchedule
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.standby import Standby
 from quorate.store.compare import mod_revision, version
@@ -15,6 +16,7 @@ from quorate.store.ownership import OWNERSHIP
 from quorate.store.types import Compare
 from quorate.tasks.inspection import ownership_of
 from quorate.tasks.queue import TaskQueue
+from quorate.tasks.schedules import fingerprints
 
 TTL_SECONDS: Final = 10.0
 """How long after a worker's death its tasks run again."""
@@ -41,9 +43,13 @@ async def outlast(work: Callable[[], Awaitable[Result]]) -> Result:
 class Membership:
     """One worker in one queue."""
 
-    def __init__(self, context: ClaimContext, queue: TaskQueue) -> None:
+    def __init__(
+        self, context: ClaimContext, queue: TaskQueue, schedules: Mapping[str, StoredSchedule]
+    ) -> None:
         self.queue = queue
-        self.line = Standby(context, queue.keys.workers, TTL_SECONDS)
+        self.schedules = schedules
+        """Those that the worker's code declares."""
+        self.line = Standby(context, queue.keys.workers, TTL_SECONDS, fingerprints(self.schedules))
         """Its key there shows that the worker lives. The first one is the queue's keeper."""
         self.host = context.client.decode()
         self.name = ""

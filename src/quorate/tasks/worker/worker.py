@@ -19,9 +19,9 @@ from quorate.runtime.ports import Randomness
 from quorate.store.ownership import need_same_server
 from quorate.tasks import transitions
 from quorate.tasks.calling import TaskJob
-from quorate.tasks.definition import DEFAULT_QUEUE, declarations
+from quorate.tasks.definition import DEFAULT_QUEUE, declarations, declared_schedules
 from quorate.tasks.outbox.relay import Relay
-from quorate.tasks.outbox.sources import Source, sources_of_store
+from quorate.tasks.outbox.sources import Source
 from quorate.tasks.queue import Entry, TaskQueue
 from quorate.tasks.schedules import Schedules
 from quorate.tasks.timing import TaskNumbers, now_ms
@@ -53,6 +53,7 @@ class _Slot:
 
     feed: Feed
     entry: Entry
+    starting: asyncio.Task[Execution] | None = None
     execution: Execution | None = None
     verdict: Failure | None = None
     """Why the worker has ended the try."""
@@ -61,6 +62,8 @@ class _Slot:
         self.verdict = self.verdict or verdict
         if self.execution is not None:
             self.execution.kill()
+        elif self.starting is not None:
+            self.starting.cancel()
 
 
 class Worker:
@@ -93,14 +96,13 @@ class Worker:
         """Work until this is cancelled or `stop` is called. Raises the errors that end a worker."""
         enter(None)  # tasks must not join a transaction around the caller
         members = [
-            Membership(self._context, TaskQueue(self._store, name))
+            Membership(self._context, TaskQueue(self._store, name), declared_schedules(name))
             for name in dict.fromkeys(queues or declared_queues())
         ]
-        sources = {each.name: each for each in (*sources_of_store(self._store), *outboxes)}
         taking: list[asyncio.Task[None]] = []
         try:
             for member in members:
-                serving = self._serve(member, list(sources.values()), taking)
+                serving = self._serve(member, outboxes, taking)
                 taking.append(self._scope.spawn(serving, name="task-queue"))
             if (error := await shielded(self._stopping)) is not None:
                 raise error
@@ -111,7 +113,7 @@ class Worker:
             try:
                 await self._drain(grace)
             finally:
-                await self._leave(members, list(sources.values()))
+                await self._leave(members, outboxes)
 
     async def stop(self) -> None:
         """Stop as if `run` were cancelled, and wait until it has returned."""
@@ -119,23 +121,21 @@ class Worker:
         await shielded(self._stopped)
 
     async def _serve(
-        self, member: Membership, sources: list[Source], taking: list[asyncio.Task[None]]
+        self, member: Membership, sources: Sequence[Source], taking: list[asyncio.Task[None]]
     ) -> None:
         await outlast(partial(need_same_server, self._store))
         await outlast(member.refresh)
-        declared = {
-            name: each.timetable.stored(each.start(), each.module)
-            for name, each in declarations.items()
-            if each.timetable is not None and each.queue == member.queue.name
-        }
-        await outlast(partial(Schedules(member.queue).declare, declared))
+        for name, schedule in member.schedules.items():
+            await outlast(partial(Schedules(member.queue).set, name, schedule))
         feed = Feed(self._context, member, self._randomness, self._fill_slots, self._has_room)
         self._feeds.append(feed)
         # These two also watch over the tasks that still run while the worker stops.
         self._scope.spawn(self._follow_cancellations(feed), name="task-cancellations")
         self._scope.spawn(self._follow_lease(feed), name="task-lease")
         duties: list[Coroutine[Any, Any, None]] = [keeper.keep(member, self._numbers)]
-        duties += [Relay(member.queue, each).run(self._context, member) for each in sources]
+        for index, source in enumerate(sources):
+            namesakes = sum(each.name == source.name for each in sources[:index])
+            duties.append(Relay(member.queue, source).run(self._context, member, namesakes))
         taking += [self._scope.spawn(each, name="task-upkeep") for each in duties]
         await feed.run()
 
@@ -183,7 +183,15 @@ class Worker:
         # In a shared process, its neighbours would die with it until they had all failed.
         is_suspect = entry.progress.crashes >= SUSPECT_CRASHES
         isolation = Isolation.REQUIRED if is_suspect else Isolation.SHARED
-        execution = slot.execution = await self._executor.start(job, isolation)
+        starting = asyncio.create_task(self._executor.start(job, isolation, call.policy.timeout))
+        slot.starting = starting
+        try:
+            await ended(starting)
+        finally:
+            starting.cancel()
+        if starting.cancelled():
+            return STOPPED
+        execution = slot.execution = starting.result()
         if slot.verdict is not None:
             execution.kill()
         timer = None
@@ -208,6 +216,8 @@ class Worker:
             entry = slot.entry
             new = transitions.after_try(entry.progress, call, outcome, now, self._randomness)
             if await queue.move(entry, new):
+                if isinstance(outcome, Failure) and outcome.cause is Cause.INCOMPATIBLE:
+                    slot.feed.step_back()
                 _report(queue.keys.task_id(entry.number), call, new, outcome)
                 return
             if not await self._reread(slot):
@@ -248,7 +258,9 @@ class Worker:
         while member.line.key is not None:
             await member.line.key.wait_lost()
             logger.warning("this worker's lease for the queue %s may have ended", member.queue.name)
-            if feed.rules.concurrency:  # others may start tasks in their place from now on
+            if (
+                feed.rules.concurrency == 1
+            ):  # the queue is a lock, which another may get from now on
                 for slot in self._slots:
                     if slot.feed is feed:
                         slot.end(STOPPED)
@@ -257,6 +269,9 @@ class Worker:
 
     async def _drain(self, grace: float) -> None:
         """Wait for the running tasks. Kill those that take too long, and hand them back."""
+        for slot in self._slots:
+            if slot.execution is None:  # it still waits for a process
+                slot.end(STOPPED)
         if self._slots:
             logger.info("waiting up to %g seconds for %d running tasks", grace, len(self._slots))
         try:
@@ -271,7 +286,7 @@ class Worker:
             for each in list(self._tries):
                 await ended(each)
 
-    async def _leave(self, members: list[Membership], sources: list[Source]) -> None:
+    async def _leave(self, members: list[Membership], sources: Sequence[Source]) -> None:
         try:
             await self._scope.close()
             for member in members:

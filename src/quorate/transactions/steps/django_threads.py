@@ -21,12 +21,32 @@ def close_connections() -> None:
             sys.modules["django.db"].connections.close_all()
 
 
-def close_old_connections() -> None:
-    """Close this thread's connections as Django does after a request, by `CONN_MAX_AGE`."""
-    if "django.db" in sys.modules:
-        with suppress(Exception):  # Django may not be set up
-            sys.modules["django.db"].reset_queries()
-            sys.modules["django.db"].close_old_connections()
+@contextmanager
+def closing_connections() -> Iterator[None]:
+    """Close this thread's connections after the body."""
+    try:
+        yield
+    finally:
+        close_connections()
+
+
+@contextmanager
+def reusing_connections() -> Iterator[None]:
+    """Keep this thread's connections for `CONN_MAX_AGE`, but give the body none that is broken."""
+    database = sys.modules.get("django.db")
+    if database is None:
+        yield
+        return
+    with suppress(Exception):  # Django may not be set up
+        for each in database.connections.all(initialized_only=True):
+            if each.connection is not None and not each.is_usable():
+                each.close()
+    try:
+        yield
+    finally:
+        with suppress(Exception):
+            database.reset_queries()
+            database.close_old_connections()
 
 
 @contextmanager

@@ -6,7 +6,7 @@ import asyncio
 import enum
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import copy_context
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -16,13 +16,15 @@ from quorate.runtime.interpreter.callbacks import finished, refuse_unstarted
 from quorate.runtime.interpreter.user_code import exits_as_errors
 from quorate.transactions.encoding import values
 from quorate.transactions.steps import threads
-from quorate.transactions.steps.django_threads import close_connections, own_thread
+from quorate.transactions.steps.django_threads import closing_connections, own_thread
 from quorate.transactions.steps.functions import Function, shown
 from quorate.transactions.steps.own_sessions import own_app_context, own_thread_sessions
 from quorate.transactions.steps.retries import Cause, Failure, failure_of
 
 Outcome: TypeAlias = bytes | Failure
 """The encoded result, which is empty if nobody wants it, or why there is none."""
+ThreadScope: TypeAlias = Callable[[], AbstractContextManager[None]]
+"""Looks after the connections of the thread that runs a blocking function."""
 STOPPED: Final = Failure(Cause.STOPPED, "it was stopped")
 
 
@@ -66,8 +68,10 @@ class Execution(Protocol):
 class Executor(Protocol):
     """Runs jobs: in this process, or in its children."""
 
-    async def start(self, job: Job, isolation: Isolation = Isolation.SHARED) -> Execution:
-        """Start a job. The wait for a process is over when this returns."""
+    async def start(
+        self, job: Job, isolation: Isolation = Isolation.SHARED, seconds: float | None = None
+    ) -> Execution:
+        """Start a job that may take some `seconds`. The wait for a process is over on return."""
 
 
 class LocalExecution:
@@ -107,7 +111,12 @@ class LocalExecutor:
     def __init__(self, scope: TaskScope) -> None:
         self._scope = scope
 
-    async def start(self, job: Job, isolation: Isolation = Isolation.SHARED) -> Execution:  # noqa: ARG002  there is one process
+    async def start(
+        self,
+        job: Job,
+        isolation: Isolation = Isolation.SHARED,  # noqa: ARG002  there is one process
+        seconds: float | None = None,  # noqa: ARG002  and only the caller can end the job
+    ) -> Execution:
         """Start a job."""
         return LocalExecution(job, self._scope)
 
@@ -136,7 +145,7 @@ async def call_function(
     function: Function,
     invoke: Callable[[], object | Awaitable[object]],
     action: Action,
-    clean_thread: Callable[[], None] = close_connections,
+    in_thread: ThreadScope = closing_connections,
 ) -> object:
     """Call `invoke`, which calls `function`: in a thread, unless the function is async.
 
@@ -144,13 +153,13 @@ async def call_function(
     """
 
     def blocking() -> object:
-        with own_thread_sessions(function), own_app_context():
+        with in_thread(), own_thread_sessions(function), own_app_context():
             return invoke()
 
     if inspect.iscoroutinefunction(function):
         result, error = invoke(), None
     else:
-        result, error = await _in_thread(blocking, action, clean_thread)
+        result, error = await _in_thread(blocking, action)
     if isinstance(error, GeneratorExit | KeyboardInterrupt):  # no signal reaches a thread
         raise RuntimeError(f"the function raised {error!r}") from error  # noqa: TRY004  no wrong type
     if error is not None:
@@ -163,7 +172,7 @@ async def call_function(
 
 
 async def _in_thread(
-    function: Callable[[], object], action: Action, clean_thread: Callable[[], None]
+    function: Callable[[], object], action: Action
 ) -> tuple[Any, BaseException | None]:
     """Return a function's result and error. After a cancellation, `action` gets the result."""
     loop, context = asyncio.get_running_loop(), copy_context()
@@ -175,7 +184,6 @@ async def _in_thread(
             result = context.run(function)
         except BaseException as raised:  # noqa: BLE001  the caller raises it
             error = raised
-        clean_thread()
 
         def report() -> None:
             with suppress(RuntimeError):  # the loop was closed

@@ -10,6 +10,7 @@ Parent and child exchange pickles over a socket pair. These are never stored.
 from __future__ import annotations
 
 import asyncio
+import faulthandler
 import itertools
 import logging
 import os
@@ -21,9 +22,9 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from quorate.platforms import processes
+from quorate.platforms import janitor, processes
 from quorate.runtime.concurrency.tasks import TaskScope, logged_by, resolve, shielded
 from quorate.transactions.steps.execution import (
     STOPPED,
@@ -44,6 +45,10 @@ CANCEL_SECONDS: Final = 1.0
 EXIT_SECONDS: Final = 5.0
 """How long an idle child gets for its `atexit` handlers."""
 RESTART_SECONDS: Final = 1.0
+STARTS_MAX: Final = 3
+"""How many children in a row may fail to start before a pool gives up."""
+WATCHDOG_SECONDS: Final = 3.0
+"""How long after a job's timeout its process ends by itself, in case the parent is frozen."""
 
 logger: logging.Logger = logging.getLogger("quorate.worker")
 
@@ -68,14 +73,21 @@ async def serve_parent(channel: socket.socket) -> None:
     reader, writer = await asyncio.open_connection(sock=channel)
     scope = TaskScope(logged_by(logger))
     running: dict[int, LocalExecution] = {}
+    watched: set[int] = set()
 
     def report(number: int, outcome: asyncio.Future[Outcome]) -> None:
         del running[number]
+        if number in watched:
+            watched.remove(number)
+            faulthandler.cancel_dump_traceback_later()
         _send(writer, number, outcome.result())
 
     _send(writer, "ready")
     while (orders := await _receive(reader)) is not None:
-        for number, job in orders:
+        for number, job, seconds in orders:
+            if seconds is not None:  # its thread needs no GIL
+                faulthandler.dump_traceback_later(seconds + WATCHDOG_SECONDS, exit=True, file=2)
+                watched.add(number)
             if job is not None:
                 running[number] = LocalExecution(job, scope)
                 running[number].outcome.add_done_callback(partial(report, number))
@@ -127,6 +139,7 @@ class _Child:
             except OSError:
                 self._channel.close()
                 raise
+        self.id = self._process.pid
         self.is_ready: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self.running: dict[int, _ChildExecution] = {}
         self.reserved = 0
@@ -138,24 +151,24 @@ class _Child:
         """Whether it takes no more jobs, and ends after those that it has."""
         self._writer: asyncio.StreamWriter | None = None
         self._numbers = itertools.count()
-        self._orders: list[tuple[int, Job | None]] = []
+        self._orders: list[tuple[int, Job | None, float | None]] = []
 
     @property
     def load(self) -> int:
         return len(self.running) + self.reserved
 
-    def start(self, job: Job) -> _ChildExecution:
+    def start(self, job: Job, seconds: float | None) -> _ChildExecution:
         number = next(self._numbers)
         self.running[number] = _ChildExecution(self, number, is_async=job.is_async)
         self.started += 1
-        self.send(number, job)
+        self.send(number, job, seconds)
         return self.running[number]
 
-    def send(self, number: int, job: Job | None) -> None:
+    def send(self, number: int, job: Job | None, seconds: float | None = None) -> None:
         """Send a job, or None to cancel it. Those of one turn of the loop wake the child once."""
         if not self._orders:
             asyncio.get_running_loop().call_soon(self._flush)
-        self._orders.append((number, job))
+        self._orders.append((number, job, seconds))
 
     def _flush(self) -> None:
         orders, self._orders = self._orders, []
@@ -218,42 +231,61 @@ def _signal_name(number: int) -> str:
     return next((each.name for each in signal.Signals if each == number), f"signal {number}")
 
 
+class PoolOptions(NamedTuple):
+    """How many children a pool has, and how it uses them."""
+
+    size: int
+    """Beyond so many children, jobs share them."""
+    is_shared: bool = True
+    """False if there are never more jobs than that."""
+    jobs_per_process: int = 0
+    """After so many jobs a child is replaced. 0: never."""
+    falls_back: bool = False
+    """Whether a job runs in this process if no child starts."""
+
+
 class ProcessPool:
-    """Starts children by `command` when jobs need them. Beyond `size`, jobs share children.
+    """Starts children by `command` when jobs need them.
 
     The command gets the channel's descriptor and the parent's id as further arguments, and must
-    call `serve_parent`. With `jobs_per_process`, a child is replaced after that many jobs.
+    call `serve_parent`.
     """
 
     def __init__(
-        self,
-        command: Sequence[str],
-        environment: Mapping[str, str],
-        size: int,
-        jobs_per_process: int = 0,
+        self, command: Sequence[str], environment: Mapping[str, str], options: PoolOptions
     ) -> None:
+        self.is_broken = asyncio.Event()
+        """Set if one child after the other fails to start, unless the pool falls back."""
         self._command = command
         # The child must find the same modules, also those of a path that the program has added.
         self._environment = {**environment, "PYTHONPATH": os.pathsep.join(sys.path)}
-        self._size = size
-        self._jobs_per_process = jobs_per_process
+        self._options = options
+        self._size = options.size
         self._children: list[_Child] = []
         self._scope = TaskScope(logged_by(logger))
-        self._is_importable: bool | None = None
+        self._failed_starts = 0
+        self._janitor: subprocess.Popen[bytes] | None = None
         self._trimming: asyncio.TimerHandle | None = None
 
-    async def start(self, job: Job, isolation: Isolation = Isolation.SHARED) -> Execution:
+    async def start(
+        self, job: Job, isolation: Isolation = Isolation.SHARED, seconds: float | None = None
+    ) -> Execution:
         """Start a job. The wait for a process is over when this returns."""
-        while self._is_importable is not False:
+        failures = 0
+        while not self._options.falls_back or self._failed_starts < STARTS_MAX:
+            child = None
             try:
                 child = self._choose(isolation)
             except OSError as error:
                 logger.error("can't start a child process, and will try again: %s", error)  # noqa: TRY400  the text says it all
-                child = None
             if child is not None and await self._wait_for(child):
-                execution = child.start(job)
-                child.is_retired |= child.started == self._jobs_per_process
+                is_alone = child.is_exclusive or not self._options.is_shared
+                execution = child.start(job, seconds if is_alone else None)
+                child.is_retired |= child.started == self._options.jobs_per_process
                 return execution
+            failures += child is not None and not child.is_ready.result()
+            if failures >= STARTS_MAX and not self._options.falls_back:
+                self.is_broken.set()
             await asyncio.sleep(RESTART_SECONDS)
         return LocalExecution(job, self._scope)
 
@@ -266,11 +298,12 @@ class ProcessPool:
             for each in child.running.values():
                 each.is_condemned = True
             child.review()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(EXIT_SECONDS):
-                while self._children:  # noqa: ASYNC110  only at the end
-                    await asyncio.sleep(0.01)
+        until = asyncio.get_running_loop().time() + EXIT_SECONDS
+        while self._children and asyncio.get_running_loop().time() < until:  # noqa: ASYNC110  only at the end
+            await asyncio.sleep(0.01)
         await self._scope.close()
+        if self._janitor is not None:
+            self._janitor.communicate(b"\n")
 
     def _choose(self, isolation: Isolation) -> _Child | None:
         usable = [each for each in self._children if not each.is_retired]
@@ -293,26 +326,41 @@ class ProcessPool:
                 await shielded(child.is_ready)
             finally:
                 child.reserved -= 1
-        if child.is_ready.result():
-            self._is_importable = True
-        elif self._is_importable:
-            logger.error("a child process has ended while it imported the program: see its output")
-        elif self._is_importable is None:
-            self._is_importable = False
-            logger.error(
-                "a child process can't import the program a second time, as when a module binds a "
-                "port: functions run in the worker itself, where a timeout can't end a thread"
-            )
         return child.is_ready.result() and not child.has_ended
 
     def _spawn(self) -> _Child:
+        if self._janitor is None:
+            self._janitor = subprocess.Popen(  # noqa: S603  a constant
+                janitor.COMMAND, stdin=subprocess.PIPE, bufsize=0, start_new_session=True
+            )
         child = _Child(self._command, self._environment)
         self._children.append(child)
+        self._tell_janitor()
+        child.is_ready.add_done_callback(lambda ready: self._count_start(is_ready=ready.result()))
         following = self._scope.spawn(child.follow(), name="child-process")
-        following.add_done_callback(lambda _: self._children.remove(child))
+        following.add_done_callback(lambda _: self._forget(child))
         if len(self._children) > self._size and self._trimming is None:
             self._trimming = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._trim)
         return child
+
+    def _count_start(self, *, is_ready: bool) -> None:
+        self._failed_starts = 0 if is_ready else self._failed_starts + 1
+        if not is_ready and not self._scope.is_closed:
+            logger.error("a child process has ended while it imported the program: see its output")
+        if self._options.falls_back and self._failed_starts == STARTS_MAX:
+            logger.error(
+                "the steps of plans run in the worker itself from now on, where a timeout can't "
+                "end a thread. Perhaps a module binds a port when it is imported"
+            )
+
+    def _forget(self, child: _Child) -> None:
+        self._children.remove(child)
+        self._tell_janitor()
+
+    def _tell_janitor(self) -> None:
+        if self._janitor is not None and self._janitor.stdin is not None:
+            with suppress(OSError, ValueError):  # somebody has killed it, or the pool is closed
+                self._janitor.stdin.write(b" ".join(b"%d" % x.id for x in self._children) + b"\n")
 
     def _trim(self) -> None:
         self._trimming = None

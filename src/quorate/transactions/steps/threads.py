@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from queue import Empty, SimpleQueue
@@ -22,10 +23,17 @@ Job: TypeAlias = Callable[[], Callable[[], None]]
 _idle: Final[dict[SimpleQueue[Job], bool]] = {}
 """The inboxes of idle threads. Taking one out, which is atomic, reserves its thread."""
 after_fork(_idle.clear)
+_main_inbox: Final[SimpleQueue[Job | None]] = SimpleQueue()
+_main_is_idle: Final[list[bool]] = []
+after_fork(_main_is_idle.clear)
 
 
 def start(job: Job) -> None:
     """Run a job in an idle thread, or in a new one."""
+    with suppress(IndexError):
+        _main_is_idle.pop()
+        _main_inbox.put(job)
+        return
     try:
         inbox, _ = _idle.popitem()
     except KeyError:
@@ -49,6 +57,29 @@ def in_background(function: Callable[[], Result]) -> Future[Result]:
 
     start(job)
     return future
+
+
+def lend_main_thread(work: Callable[[], object]) -> None:
+    """Do some work in another thread. Meanwhile jobs prefer this one, which can handle signals."""
+    _main_is_idle.append(True)
+    done: Future[object] = Future()
+
+    def run() -> None:
+        try:
+            done.set_result(work())
+        except BaseException as error:  # noqa: BLE001  the caller raises it
+            done.set_exception(error)
+        _main_inbox.put(None)
+
+    threading.Thread(
+        target=copy_context().run, args=(run,), name="quorate-loop", daemon=True
+    ).start()
+    while (job := _main_inbox.get()) is not None:
+        report = job()
+        _main_is_idle.append(True)
+        report()
+        del job, report
+    done.result()
 
 
 def _serve(inbox: SimpleQueue[Job]) -> None:
