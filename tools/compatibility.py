@@ -28,7 +28,7 @@ NEVER_PUBLIC: Final = {
 NOW_BLOCKING: Final = {"wait_lost"}
 """Methods for which the blocking client gave a coroutine, which only its own loop could await."""
 BLOCKING_PATHS: Final = r"quorate\.(client\.)?(Client|Sync)"
-NEW_DEFAULTS: Final[set[str]] = set()
+NEW_DEFAULTS: Final = {"quorate.transactions.Plan.step(retry)"}
 """Defaults that were changed on purpose since the newest release. The changelog names each."""
 VALUES: Final = {None: (1, 1), "?": (0, 1), "*": (0, math.inf), "...": (0, math.inf)}
 """The least and the most values for an `nargs` of argparse. All others take one or more."""

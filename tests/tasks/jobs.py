@@ -41,6 +41,11 @@ async def hangs_its_loop() -> None:
 
 
 @quorate.task
+async def hangs_in_a_thread() -> None:
+    await asyncio.to_thread(hangs)
+
+
+@quorate.task
 async def cleans_up() -> None:
     try:
         await asyncio.Event().wait()

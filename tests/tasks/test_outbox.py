@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections import Counter
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from uuid import uuid4
 
 import psycopg
@@ -63,11 +63,13 @@ DRIVERS = [
 
 
 @pytest.mark.parametrize("through", ["connection", "session", "driver"])
-@pytest.mark.parametrize("driver", DRIVERS)
-def test_blocking_connections(driver: str, through: str, task, databases, tmp_path) -> None:
-    engine = create_engine(
-        f"sqlite:///{tmp_path}/shop" if driver == "sqlite" else databases(driver)
-    )
+@pytest.mark.parametrize("driver", [*DRIVERS, pytest.param("quorate", marks=pytest.mark.slow)])
+def test_blocking_connections(
+    driver: str, through: str, task, databases, tmp_path, monkeypatch
+) -> None:
+    local = {"sqlite": f"sqlite:///{tmp_path}/shop", "quorate": "quorate:///shop"}
+    monkeypatch.setenv("QUORATE_URL", f"file:{tmp_path}/store")
+    engine = create_engine(local.get(driver) or databases(driver))
     connect = {
         "connection": engine.connect,
         "session": lambda: Session(engine),
@@ -179,6 +181,37 @@ def test_a_long_transaction_holds_up_no_other_and_its_task_is_found(
 
 
 @pytest.mark.peer
+def test_an_engine_that_reads_uncommitted_rows_starts_no_task_early(task, databases) -> None:
+    engine = create_engine(databases("mysql+pymysql"), isolation_level="READ UNCOMMITTED")
+    with engine.begin() as connection:
+        create_outbox(connection)
+    with engine.connect() as open_transaction:
+        task.start_in(open_transaction, "rolled back")
+        with engine.begin() as connection:
+            ids = [task.start_in(connection, "committed")]
+        assert_only_committed_run(task, "memory:", engine, ids, ["committed"])
+    engine.dispose()
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("options", ["", "-c search_path=empty"])
+def test_an_engine_for_the_stores_database_neither_hides_its_outbox_nor_doubles_it(
+    task, shared_servers, options: str
+) -> None:
+    url = shared_servers.postgresql_store()
+    address = url.partition("?")[0]
+    engine = create_engine(address.replace(":", "+psycopg:", 1), connect_args={"options": options})
+    with psycopg.connect(address) as connection:
+        create_outbox(connection)
+        ids = [task.start_in(connection, 1)]
+    with quorate.Client(url) as client:
+        client.tasks.add_outbox(engine)
+        assert [x.ready for x in client.tasks.queues() if x.name == task.options.queue] == [1]
+    assert_only_committed_run(task, url, engine, ids, [1])
+    engine.dispose()
+
+
+@pytest.mark.peer
 def test_a_missing_table_and_a_wrong_object_are_explained(task, shared_servers) -> None:
     url = shared_servers.postgresql_store().partition("?")[0]
     with psycopg.connect(url, options="-c search_path=empty") as connection:
@@ -188,6 +221,24 @@ def test_a_missing_table_and_a_wrong_object_are_explained(task, shared_servers) 
     for wrong in (create_engine("sqlite://"), "default", None):
         with pytest.raises(InvalidRequest, match="connection"):
             task.start_in(wrong, 1)
+
+
+@pytest.mark.parametrize("driver", DRIVERS[1:])
+def test_a_transaction_of_the_client_starts_a_task_with_its_row(driver, task, databases) -> None:
+    engine, orders = create_engine(databases(driver)), f"orders_{uuid4().hex}"
+    with engine.begin() as connection:
+        connection.exec_driver_sql(f"CREATE TABLE {orders} (id int)")
+    with quorate.Client("memory:") as client:
+        for order in (1, 2):
+            with suppress(LookupError), client.transaction() as tx:
+                tx.enlist(engine).exec_driver_sql(f"INSERT INTO {orders} VALUES ({order})")
+                tx.start(task, order)
+                if order == 1:
+                    raise LookupError
+        assert [each.arguments for each in client.tasks.find()] == ["2"]
+    with engine.connect() as connection:
+        assert connection.exec_driver_sql(f"SELECT id FROM {orders}").all() == [(2,)]
+    engine.dispose()
 
 
 def test_an_outbox_is_refused_where_a_commit_may_be_undone(task, tmp_path) -> None:

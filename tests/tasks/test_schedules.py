@@ -85,6 +85,15 @@ async def test_a_tick_can_be_skipped_while_the_last_one_runs(world, overlap, sta
 
 
 @in_world
+async def test_a_new_timetable_remembers_the_task_that_still_runs(world) -> None:
+    world.worker()
+    for every in (10, 3):
+        await world.tasks.schedule("sync", sleeps, every=every, overlap=False, args=[100])
+        await asyncio.sleep(15)
+    assert len(world.notes) == 1
+
+
+@in_world
 async def test_a_schedule_follows_its_task_to_another_queue_and_leaves_nothing(world) -> None:
     await world.tasks.schedule("sync", notes, every=10)
     await world.tasks.schedule("sync", notes.using(queue="other"), every=10)

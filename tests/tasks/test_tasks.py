@@ -240,6 +240,33 @@ async def test_a_timeout_ends_each_try_and_is_no_outage(world) -> None:
     assert (len(world.notes), round(world.now)) == (2, 10)
 
 
+async def cancels_itself() -> None:
+    note("try")
+    asyncio.current_task().cancel()
+    await asyncio.sleep(1)
+
+
+@in_world
+async def test_a_task_that_cancels_its_own_coroutine_fails(world) -> None:
+    world.worker()
+    with pytest.raises(TaskFailed, match="CancelledError"):
+        await (await world.tasks.start(cancels_itself)).result(timeout=1)
+    assert world.notes == ["try"]
+
+
+@in_world
+async def test_timers_fire_while_the_oldest_workers_drain(world) -> None:
+    old = [world.worker(concurrency=1, grace=1000) for _ in range(2)]
+    for _ in old:
+        await world.tasks.start(sleeps, 100)
+    await asyncio.sleep(1)
+    world.worker()
+    for each in old:
+        each.working.cancel()
+    await (await world.tasks.start(notes.using(delay=5))).result(timeout=6)
+    await asyncio.sleep(100)
+
+
 @in_world
 async def test_a_result_that_cannot_be_stored_fails_without_another_try(world) -> None:
     world.worker()

@@ -36,7 +36,7 @@ def assert_all_end(workers: Workers) -> None:
     until(lambda: all(map(has_ended, processes)))
 
 
-@pytest.mark.parametrize("task", [jobs.hangs, jobs.hangs_its_loop])
+@pytest.mark.parametrize("task", [jobs.hangs, jobs.hangs_its_loop, jobs.hangs_in_a_thread])
 def test_a_timeout_ends_the_task_and_its_subprocess_but_not_its_neighbour(
     client, workers, task
 ) -> None:

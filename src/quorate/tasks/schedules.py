@@ -67,7 +67,8 @@ class Schedules:
                 new = replace(new, next_ms=old.next_ms, last_task=old.last_task)
             elif new is not None:
                 now = await now_ms(self._store)
-                new = replace(new, next_ms=_next_after(replace(new, next_ms=now), now))
+                first_ms = _next_after(replace(new, next_ms=now), now)
+                new = replace(new, next_ms=first_ms, last_task=old.last_task if old else "")
             if new == old or await self._replace(name, found, new):
                 return old is not None
 

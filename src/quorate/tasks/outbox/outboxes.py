@@ -12,9 +12,9 @@ import msgspec
 from quorate.ledger.task_records import QUEUE_NAME
 from quorate.store.port import Store
 from quorate.tasks.inspection import ownership_of
-from quorate.tasks.outbox.relay import PAGE, OutboxError, Relay, ask
+from quorate.tasks.outbox.relay import PAGE, OutboxError, Relay, Tables, ask, has_own_table
 from quorate.tasks.outbox.sources import Source, sources_of_store
-from quorate.tasks.outbox.table import DIALECTS, TABLE, start_in_row
+from quorate.tasks.outbox.table import TABLE, start_in_row
 from quorate.tasks.queue import TaskQueue
 from quorate.tasks.starts import Start
 
@@ -43,8 +43,7 @@ class Outboxes:
     @property
     def sources(self) -> list[Source]:
         """All databases. Two with one address may still have different tables, by their schemas."""
-        named = {each.name for each in self._added}
-        return [*self._added, *(each for each in self._own if each.name not in named)]
+        return [*self._added, *self._own]
 
     async def collect(self, queue: TaskQueue, number: str) -> None:
         """Move a task to the store now, by its number or that of its name, if an outbox has it."""
@@ -85,9 +84,10 @@ class Outboxes:
         await self._visit(read)
 
     async def _visit(self, work: Callable[[Source], Awaitable[None]]) -> None:
+        tables: Tables = {}
         for source in self.sources:
             try:
-                if await ask(source, DIALECTS[source.dialect].exists):
+                if await has_own_table(source, tables):
                     await work(source)
             except OutboxError as error:
                 logger.warning("can't read the outbox in %s: %s", source.name, error)

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -56,6 +56,10 @@ QUERY_SECONDS: Final = 60.0
 logger: logging.Logger = logging.getLogger("quorate.worker")
 
 
+Tables: TypeAlias = dict[tuple[str, int], Source]
+"""Which source reads a table, by the database's address and the table's id."""
+
+
 class OutboxError(Exception):
     """The outbox can't be read or changed."""
 
@@ -69,7 +73,9 @@ class _Move(NamedTuple):
 class Relay:
     """Moves the rows of one database that are for one queue."""
 
-    def __init__(self, queue: TaskQueue, source: Source) -> None:
+    def __init__(self, queue: TaskQueue, source: Source, tables: Tables | None = None) -> None:
+        self._tables = {} if tables is None else tables
+        """Shared with the queue's other relays, so that only one reads a table."""
         self._queue = queue
         self._store = queue.store
         self._source = source
@@ -115,7 +121,8 @@ class Relay:
         while True:
             if member.is_held or not await self.has_table():
                 await self._source.close()
-                await asyncio.sleep(RETRY_SECONDS)
+                is_duplicate = any(name == self._source.name for name, _ in self._tables)
+                await asyncio.sleep(OWN_LOOK_SECONDS if is_duplicate else RETRY_SECONDS)
                 return
             count = await self.move(member.guard, member.refresh)
             if count < PAGE and not is_first:
@@ -129,7 +136,7 @@ class Relay:
     async def has_table(self) -> bool:
         """Return whether the database has an outbox."""
         if not self._has_table:
-            self._has_table = bool(await ask(self._source, DIALECTS[self._source.dialect].exists))
+            self._has_table = await has_own_table(self._source, self._tables)
         return self._has_table
 
     async def move(
@@ -182,14 +189,10 @@ class Relay:
         """Delete the rows that were moved, and then their markers."""
         queue, rows = self._queue.name, dict(self._moved)
         # By number too: after a restore of the database, another row may have the same `seq`.
-        if self._source.dialect == "mysql":
-            # For a list, InnoDB may scan the table, and wait for the rows of open transactions.
-            filters = [f"seq = {seq} AND number = '{number}'" for number, seq in rows.items()]
-        else:
-            seqs = ", ".join(map(str, rows.values()))
-            filters = [f"queue = '{queue}' AND seq IN ({seqs}) AND number IN ({_listed(rows)})"]
+        seqs = ", ".join(map(str, rows.values()))
+        wanted = f"queue = '{queue}' AND seq IN ({seqs}) AND number IN ({_listed(rows)})"
         if rows:
-            await ask(self._source, *(f"DELETE FROM {TABLE} WHERE {each}" for each in filters))
+            await ask(self._source, f"{DIALECTS[self._source.dialect].delete} WHERE {wanted}")
         self._deleted += rows
         self._moved, self._clean_at = {}, math.inf
         while self._deleted:
@@ -270,11 +273,19 @@ class Relay:
         return self._queue.keys.outbox + b"moved/" + number.encode()
 
 
-async def ask(source: Source, *statements: str) -> Sequence[Any]:
-    """Run statements in an outbox's database. Raises OutboxError."""
+async def has_own_table(source: Source, tables: Tables) -> bool:
+    """Return whether a database has an outbox, other than one that `tables` has from another."""
+    found = await ask(source, DIALECTS[source.dialect].exists)
+    if not found or found[0][0] is None:
+        return bool(found)
+    return tables.setdefault((source.name, found[0][0]), source) is source
+
+
+async def ask(source: Source, statement: str) -> Sequence[Any]:
+    """Run a statement in an outbox's database. Raises OutboxError."""
     try:
         async with asyncio.timeout(QUERY_SECONDS):
-            return await source.run(*statements)
+            return await source.run(*DIALECTS[source.dialect].before_each, statement)
     except Exception as error:
         raise OutboxError(described(error).partition("\n")[0]) from error
 

@@ -6,7 +6,7 @@ import asyncio
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -35,7 +35,10 @@ class Source(Protocol):
         """A key of `DIALECTS`."""
 
     async def run(self, *statements: str) -> Sequence[Any]:
-        """Run and commit statements, and return the rows of the last. Raises drivers' errors."""
+        """Run statements, and return the rows of the last. Raises drivers' errors.
+
+        Each commits by itself, so a frozen worker holds no locks.
+        """
 
     async def close(self) -> None:
         """Close its connection. The next `run` opens another."""
@@ -58,7 +61,7 @@ class BlockingSource:
         self._inbox: SimpleQueue[_Order] | None = None
 
     async def run(self, *statements: str) -> Sequence[Any]:
-        """Run and commit statements, and return the rows of the last. Raises drivers' errors."""
+        """Run statements, and return the rows of the last. Raises drivers' errors."""
         if self._inbox is None:
             self._inbox = SimpleQueue()
             # A database that hangs must not keep the process from ending.
@@ -102,7 +105,8 @@ class _AsyncEngineSource:
         self._engine = engine
 
     async def run(self, *statements: str) -> Sequence[Any]:
-        async with self._engine.begin() as connection:
+        async with self._engine.connect() as connection:
+            await connection.execution_options(isolation_level="AUTOCOMMIT")
             rows: Sequence[Any] = await connection.run_sync(_run_all, statements)
             return rows
 
@@ -195,12 +199,11 @@ def of_django(alias: str) -> BlockingSource:
     name = _address(dialect, *(str(settings[each] or "") for each in ("HOST", "PORT", "NAME")))
 
     def run(statements: Sequence[str]) -> Sequence[Any]:
-        from django.db import reset_queries, transaction
+        from django.db import reset_queries
 
         if not connections[alias].in_atomic_block:  # a test may be counting queries
             reset_queries()
-        with transaction.atomic(alias) if len(statements) > 1 else nullcontext():
-            return _run_all(connections[alias], statements)
+        return _run_all(connections[alias], statements)
 
     return BlockingSource(name, dialect, run, lambda: connections[alias].close())  # noqa: PLW0108  that of the thread
 
@@ -224,7 +227,7 @@ def _of_url(url: str) -> Source:
 
 def _of_engine(engine: Any, disconnect: Callable[[], object] = lambda: None) -> BlockingSource:
     def run(statements: Sequence[str]) -> Sequence[Any]:
-        with engine.begin() as connection:
+        with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
             return _run_all(connection, statements)
 
     return BlockingSource(_name_of(engine.url), dialect_of(engine), run, disconnect)

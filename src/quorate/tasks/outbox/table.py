@@ -29,10 +29,14 @@ class Dialect(NamedTuple):
 
     create: tuple[str, ...]
     exists: str
+    """Returns a row if the table exists: its id, or NULL if tables have none."""
     age_ms: str
     """How long ago a row was inserted, by the database's own clock."""
     is_primary: str
     """A replica that lags would show rows again that were moved and deleted."""
+    delete: str = f"DELETE FROM {TABLE}"
+    before_each: tuple[str, ...] = ()
+    """What a worker runs before each of its statements."""
 
 
 _IN_POSTGRESQL: Final = f"""CREATE TABLE IF NOT EXISTS {TABLE} (
@@ -68,20 +72,24 @@ DIALECTS: Final = {
     "postgresql": Dialect(
         # Two creations at the same time would collide.
         ("SELECT pg_advisory_xact_lock(1903521650, 0)", _IN_POSTGRESQL),
-        f"SELECT 1 WHERE to_regclass('{TABLE}') IS NOT NULL",
+        f"SELECT found::oid::bigint FROM to_regclass('{TABLE}') AS found WHERE found IS NOT NULL",
         "extract(epoch FROM clock_timestamp() - created) * 1000",
         "NOT pg_is_in_recovery()",
     ),
     "mysql": Dialect(
         (_IN_MYSQL,),
-        "SELECT 1 FROM information_schema.tables WHERE table_schema = database() "
+        "SELECT NULL FROM information_schema.tables WHERE table_schema = database() "
         f"AND table_name = '{TABLE}'",
         "(unix_timestamp(now(3)) - unix_timestamp(created)) * 1000",
         "concat(@@read_only) IN ('0', 'OFF')",
+        # A scan of the table would wait for the rows of open transactions.
+        f"DELETE outbox FROM {TABLE} AS outbox FORCE INDEX (PRIMARY)",
+        # The program's engine may read uncommitted rows.
+        ("SET TRANSACTION ISOLATION LEVEL READ COMMITTED",),
     ),
     "sqlite": Dialect(
         (_IN_SQLITE, f"CREATE INDEX IF NOT EXISTS {TABLE}_by_queue ON {TABLE} (queue, seq)"),
-        f"SELECT 1 FROM sqlite_master WHERE name = '{TABLE}'",
+        f"SELECT NULL FROM sqlite_master WHERE name = '{TABLE}'",
         "(julianday('now') - created) * 86400000",
         "1",
     ),

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from quorate.ledger.task_records import Progress, StoredCall, TaskState
 from quorate.recipes.changes import read_key, wait_for_change
@@ -20,7 +20,7 @@ from quorate.store.ownership import need_same_server
 from quorate.tasks import transitions
 from quorate.tasks.calling import TaskJob
 from quorate.tasks.definition import DEFAULT_QUEUE, declarations, declared_schedules
-from quorate.tasks.outbox.relay import Relay
+from quorate.tasks.outbox.relay import Relay, Tables
 from quorate.tasks.outbox.sources import Source
 from quorate.tasks.queue import Entry, TaskQueue
 from quorate.tasks.schedules import Schedules
@@ -129,14 +129,15 @@ class Worker:
             await outlast(partial(Schedules(member.queue).set, name, schedule))
         feed = Feed(self._context, member, self._randomness, self._fill_slots, self._has_room)
         self._feeds.append(feed)
-        # These two also watch over the tasks that still run while the worker stops.
+        # These go on while the worker stops: it has tasks and a key until the end.
+        self._scope.spawn(keeper.keep(member, self._numbers), name="task-keeper")
         self._scope.spawn(self._follow_cancellations(feed), name="task-cancellations")
         self._scope.spawn(self._follow_lease(feed), name="task-lease")
-        duties: list[Coroutine[Any, Any, None]] = [keeper.keep(member, self._numbers)]
+        tables: Tables = {}
         for index, source in enumerate(sources):
             namesakes = sum(each.name == source.name for each in sources[:index])
-            duties.append(Relay(member.queue, source).run(self._context, member, namesakes))
-        taking += [self._scope.spawn(each, name="task-upkeep") for each in duties]
+            relaying = Relay(member.queue, source, tables).run(self._context, member, namesakes)
+            taking.append(self._scope.spawn(relaying, name="task-outbox"))
         await feed.run()
 
     def _has_room(self) -> bool:

@@ -26,6 +26,12 @@ Outcome: TypeAlias = bytes | Failure
 ThreadScope: TypeAlias = Callable[[], AbstractContextManager[None]]
 """Looks after the connections of the thread that runs a blocking function."""
 STOPPED: Final = Failure(Cause.STOPPED, "it was stopped")
+CANCELLED_ITSELF: Final = Failure(
+    Cause.ERROR,
+    "CancelledError: the function's own code has cancelled it",
+    "",
+    "asyncio.CancelledError",
+)
 
 
 class Job(Protocol):
@@ -80,12 +86,15 @@ class LocalExecution:
     def __init__(self, job: Job, scope: TaskScope) -> None:
         self.outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         self._job = job
+        self._scope = scope
+        self._is_cancelled = False
         self._task = scope.spawn(self._run(), name="job")
         self._task.add_done_callback(self._report)
 
     def cancel(self) -> None:
         """Cancel an async function. A blocking one runs to its end."""
-        if not self._task.cancelling():  # a second one would end the wait for the thread
+        if not self._is_cancelled:  # a second one would end the wait for the thread
+            self._is_cancelled = True
             self._task.cancel()
 
     kill = cancel
@@ -96,9 +105,11 @@ class LocalExecution:
             action.unrecorded[:] = [await self._job.run(action)]
         except asyncio.CancelledError:
             await action.wait()
+            if not (self._is_cancelled or self._scope.is_closed):
+                return CANCELLED_ITSELF
         except Exception as error:  # noqa: BLE001  users' functions raise what they like
             await action.wait()
-            return STOPPED if self._task.cancelling() else failure_of(error)
+            return STOPPED if self._is_cancelled else failure_of(error)
         return encoded_result(self._job, *action.unrecorded) if action.unrecorded else STOPPED
 
     def _report(self, task: asyncio.Task[Outcome]) -> None:

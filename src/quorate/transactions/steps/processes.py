@@ -99,18 +99,29 @@ async def serve_parent(channel: socket.socket) -> None:
 class _ChildExecution:
     """A job in a child process."""
 
-    def __init__(self, child: _Child, number: int, *, is_async: bool) -> None:
+    def __init__(self, child: _Child, number: int, *, is_async: bool, is_alone: bool) -> None:
         self.outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         self.is_condemned = False
         """Whether it was killed, and is still running after its time to clean up."""
         self._child = child
         self._number = number
         self._is_async = is_async
+        self._is_alone = is_alone
+        self._is_killed = False
 
     def cancel(self) -> None:
         self._child.send(self._number, None)
 
+    def take(self, outcome: Outcome) -> bool:
+        """Hand out what the child has answered. Return False if its process must end first."""
+        if self._is_killed and self._is_alone and isinstance(outcome, Failure):
+            self._condemn()  # a cancelled function may have left threads and subprocesses
+            return False
+        self.outcome.set_result(outcome)
+        return True
+
     def kill(self) -> None:
+        self._is_killed = True
         self.cancel()
         seconds = CANCEL_SECONDS if self._is_async else 0
         asyncio.get_running_loop().call_later(seconds, self._condemn)
@@ -157,11 +168,13 @@ class _Child:
     def load(self) -> int:
         return len(self.running) + self.reserved
 
-    def start(self, job: Job, seconds: float | None) -> _ChildExecution:
+    def start(self, job: Job, seconds: float | None, *, is_alone: bool) -> _ChildExecution:
         number = next(self._numbers)
-        self.running[number] = _ChildExecution(self, number, is_async=job.is_async)
+        self.running[number] = _ChildExecution(
+            self, number, is_async=job.is_async, is_alone=is_alone
+        )
         self.started += 1
-        self.send(number, job, seconds)
+        self.send(number, job, seconds if is_alone else None)
         return self.running[number]
 
     def send(self, number: int, job: Job | None, seconds: float | None = None) -> None:
@@ -191,9 +204,11 @@ class _Child:
             reader, self._writer = await asyncio.open_connection(sock=self._channel)
             resolve(self.is_ready, await _receive(reader) is not None)
             while (message := await _receive(reader)) is not None:
-                self.running.pop(message[0]).outcome.set_result(message[1])
-                self.is_exclusive = False
-                self.review()
+                number, outcome = message
+                if self.running[number].take(outcome):
+                    del self.running[number]
+                    self.is_exclusive = False
+                    self.review()
             self.is_retired = self.has_ended = True
             await self._exit(within=RESTART_SECONDS if self.running else EXIT_SECONDS)
         finally:
@@ -280,7 +295,7 @@ class ProcessPool:
                 logger.error("can't start a child process, and will try again: %s", error)  # noqa: TRY400  the text says it all
             if child is not None and await self._wait_for(child):
                 is_alone = child.is_exclusive or not self._options.is_shared
-                execution = child.start(job, seconds if is_alone else None)
+                execution = child.start(job, seconds, is_alone=is_alone)
                 child.is_retired |= child.started == self._options.jobs_per_process
                 return execution
             failures += child is not None and not child.is_ready.result()
