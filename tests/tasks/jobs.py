@@ -45,6 +45,10 @@ async def hangs_in_a_thread() -> None:
     await asyncio.to_thread(hangs)
 
 
+async def step_in_a_thread() -> None:
+    await hangs_in_a_thread()
+
+
 @quorate.task
 async def cleans_up() -> None:
     try:

@@ -19,6 +19,7 @@ from tests.waiting import until
 
 import quorate
 from quorate import AsyncClient, ConfigurationError, InvalidRequest
+from quorate.cli.main import run
 from quorate.tasks import create_outbox, create_outbox_async
 from quorate.tasks.outbox import relay, table
 from quorate.tasks.queue import TaskQueue
@@ -36,6 +37,22 @@ async def ships(order: object) -> object:
 def task():
     ran.clear()
     return ships.using(queue=uuid4().hex)
+
+
+@pytest.fixture
+def own_store(shared_servers):
+    """Return the URL of a store in a new database: others' stores must not see its outbox."""
+
+    def create(*, pooled: bool = False) -> str:
+        name = f"outbox_{uuid4().hex}"
+        with psycopg.connect(
+            f"postgresql://{shared_servers.postgresql()}", autocommit=True
+        ) as admin:
+            admin.execute(f"CREATE DATABASE {name}")
+        server = shared_servers.pgbouncer() if pooled else shared_servers.postgresql()
+        return f"postgresql://{server.rpartition('/')[0]}/{name}"
+
+    return create
 
 
 def assert_only_committed_run(task, store_url: str, database, ids: list[str], orders: list) -> None:
@@ -146,9 +163,9 @@ def test_the_clusters_own_databases(task) -> None:
 
 @pytest.mark.peer
 @pytest.mark.parametrize("pooled", [False, True])
-def test_a_store_in_postgresql_finds_the_outbox_beside_it(task, shared_servers, pooled) -> None:
-    url = shared_servers.postgresql_store(pooled=pooled)
-    with psycopg.connect(url.partition("?")[0], prepare_threshold=None) as connection:
+def test_a_store_in_postgresql_finds_the_outbox_beside_it(task, own_store, pooled) -> None:
+    url = own_store(pooled=pooled)
+    with psycopg.connect(url, prepare_threshold=None) as connection:
         create_outbox(connection)
         ids = [task.start_in(connection, each) for each in range(250)]
     assert_only_committed_run(task, url, None, ids, list(range(250)))
@@ -196,12 +213,11 @@ def test_an_engine_that_reads_uncommitted_rows_starts_no_task_early(task, databa
 @pytest.mark.peer
 @pytest.mark.parametrize("options", ["", "-c search_path=empty"])
 def test_an_engine_for_the_stores_database_neither_hides_its_outbox_nor_doubles_it(
-    task, shared_servers, options: str
+    task, own_store, options: str
 ) -> None:
-    url = shared_servers.postgresql_store()
-    address = url.partition("?")[0]
-    engine = create_engine(address.replace(":", "+psycopg:", 1), connect_args={"options": options})
-    with psycopg.connect(address) as connection:
+    url = own_store()
+    engine = create_engine(url.replace(":", "+psycopg:", 1), connect_args={"options": options})
+    with psycopg.connect(url) as connection:
         create_outbox(connection)
         ids = [task.start_in(connection, 1)]
     with quorate.Client(url) as client:
@@ -209,6 +225,18 @@ def test_an_engine_for_the_stores_database_neither_hides_its_outbox_nor_doubles_
         assert [x.ready for x in client.tasks.queues() if x.name == task.options.queue] == [1]
     assert_only_committed_run(task, url, engine, ids, [1])
     engine.dispose()
+
+
+@pytest.mark.peer
+def test_a_migration_does_not_leave_an_outbox_behind_unnoticed(own_store, tmp_path, capsys) -> None:
+    url = own_store()
+    with psycopg.connect(url) as connection:
+        create_outbox(connection)
+    with quorate.Client(url) as client:
+        client.kv.put("a", "1")
+    line = ["migrate", "--handover", "--once", url, f"file:{tmp_path}/new"]
+    assert (run(line), "--outbox" in capsys.readouterr().err) == (2, True)
+    assert run([*line, "--leave-outbox"]) == 0
 
 
 @pytest.mark.peer

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import signal
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -12,6 +14,7 @@ from tests.tasks.workers import Workers
 from tests.waiting import has_ended, until
 
 from quorate import Client, TaskCancelled, TaskFailed, TransactionUndone
+from quorate.tasks import create_outbox
 from quorate.transactions import Plan, Retry
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
@@ -137,6 +140,28 @@ def test_the_steps_of_plans_run_in_children_too(client, workers) -> None:
     assert worker.pid not in client.transactions.result(healthy, timeout=60).values()
     until(lambda: "jobs:crashes ends its process" in client.transactions.info(crashing).parked)
     assert (workers.lines().count("crash"), worker.poll()) == (4, None)
+
+
+def test_a_step_that_times_out_ends_with_the_thread_that_it_has_started(client, workers) -> None:
+    workers.start()
+    plan = Plan()
+    plan.step(jobs.step_in_a_thread, timeout=1, retry=Retry())
+    with pytest.raises(TransactionUndone):
+        client.transactions.result(client.transactions.start(plan, here=False), timeout=60)
+    assert_all_end(workers)
+
+
+def test_the_outbox_of_an_engine_in_an_imported_module_is_found(client, workers) -> None:
+    url = f"sqlite:///{workers.directory}/shop"
+    (workers.directory / "db.py").write_text(
+        f"import sqlalchemy\nengine = sqlalchemy.create_engine('{url}')"
+    )
+    (workers.directory / "app.py").write_text("import db")
+    with closing(sqlite3.connect(workers.directory / "shop", isolation_level=None)) as connection:
+        create_outbox(connection)
+        started = jobs.process_id.start_in(connection)
+    workers.start("app")
+    until(lambda: [each.id for each in client.tasks.find(state="succeeded")] == [started])
 
 
 def test_a_worker_whose_children_cannot_start_runs_steps_itself_but_no_task(

@@ -61,6 +61,7 @@ from quorate.store.credentials import without_password
 from quorate.store.optional import read_page
 from quorate.store.ownership import DUMP, TAKE, read_ownership
 from quorate.store.types import Range, prefix_end
+from quorate.tasks.outbox.outboxes import Outboxes
 from quorate.tree.client.znodes import first_in_use
 
 NODES: Final = "nodes"
@@ -135,6 +136,11 @@ def _add_purpose(parser: argparse.ArgumentParser) -> None:
         "--handover",
         action="store_true",
         help="move for good: seal the source, and let the target take over",
+    )
+    parser.add_argument(
+        "--leave-outbox",
+        action="store_true",
+        help="go on although the source's database has an outbox of tasks, which stays there",
     )
     parser.add_argument(
         "--reset-tokens",
@@ -411,6 +417,7 @@ async def _move(
         await _need_keys(source)
         await unlocked_home(source.store)
         await _check_files(source, target, arguments)
+        await _check_outbox(source, arguments)
         with _shown(arguments) as progress:
             async with migrate_maps.migration_of(source, target, arguments, progress) as migration:
                 await _check_purpose(source, arguments, moves_maps=migration is not None)
@@ -433,6 +440,18 @@ async def _move(
         if report.equal and rest.is_equal:
             await _say_who_owns(source, target, arguments)
         return report, rest.files, rest.maps
+
+
+async def _check_outbox(source: AsyncClient, arguments: argparse.Namespace) -> None:
+    """Refuse to leave tasks where the target's workers would not look by themselves."""
+    if arguments.copy or arguments.leave_outbox:
+        return
+    for database in await Outboxes(source.store).existing():
+        raise InvalidRequest(
+            f"programs start tasks in the outbox of {database}, which stays there. Give the "
+            "target's workers `--outbox URL` for it, unless they reach it through Django or "
+            "SQLAlchemy, and add --leave-outbox here"
+        )
 
 
 async def _say_who_owns(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
+import sysconfig
 import types
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -49,11 +50,11 @@ def load_program(modules: Sequence[str]) -> Program:
         if name:
             _load_django(program)
         for name in modules:
-            found = list(_resources(list(_variables(import_module(name)))))
-            program.resources += found
-            program.outboxes += filter(_may_have_outbox, found)
+            program.resources += _resources(list(_variables(import_module(name))))
     except ImportError as error:
         raise InvalidRequest(f"the module {name!r} can't be imported: {error}") from error
+    engines = [each for each in (*program.resources, *_own_engines()) if _may_have_outbox(each)]
+    program.outboxes += dict.fromkeys(engines)
     return program
 
 
@@ -88,6 +89,20 @@ def _load_django(program: Program) -> None:
         program.outboxes += backend.databases
         program.queues += sorted(backend.queues)
         program.limits |= backend.limits
+
+
+def _own_engines() -> Iterator[object]:
+    """Iterate over the engines in all modules of the program itself, as after `import db`."""
+    if "sqlalchemy" in sys.modules:
+        libraries = tuple(sysconfig.get_path(each) for each in ("stdlib", "purelib", "platlib"))
+        for module in list(sys.modules.values()):
+            names = vars(module) if type(module) is types.ModuleType else {}
+            if not (names.get("__file__") or libraries[0]).startswith(libraries):
+                yield from _resources([x for x in list(names.values()) if _is_of_sqlalchemy(x)])
+
+
+def _is_of_sqlalchemy(value: object) -> bool:
+    return any(each.__module__.startswith("sqlalchemy") for each in type(value).__mro__)
 
 
 def _may_have_outbox(resource: object) -> bool:

@@ -45,6 +45,16 @@ class Outboxes:
         """All databases. Two with one address may still have different tables, by their schemas."""
         return [*self._added, *self._own]
 
+    async def existing(self) -> list[str]:
+        """Return the addresses of the databases that have the table."""
+        found: list[str] = []
+
+        async def note(source: Source) -> None:
+            found.append(source.name)
+
+        await self._visit(note)
+        return found
+
     async def collect(self, queue: TaskQueue, number: str) -> None:
         """Move a task to the store now, by its number or that of its name, if an outbox has it."""
 

@@ -238,7 +238,8 @@ class Relay:
         store_ms = await now_ms(self._store)
         alone: list[list[_Move]] = []
         together: list[_Move] = []
-        for seq, number, task, age_ms in rows:
+        # In the order of the inserts, so that the first one gets a name.
+        for seq, number, task, age_ms in sorted(map(tuple, rows)):
             if (start := self._start_in(seq, number, task)) is not None:
                 marker, created_ms = self._marker(number), store_ms - max(int(age_ms), 0)
                 writes = (*start.operations(self._queue.keys, number, created_ms), Put(marker, b""))

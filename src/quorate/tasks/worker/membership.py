@@ -58,6 +58,7 @@ class Membership:
         self.is_held = True
         """Whether the queue has work of the store's original, which must not run twice."""
         self._ownership_revision: int | None = None
+        self._compares_ownership = True
         self._refreshing = asyncio.Lock()
 
     async def refresh(self) -> None:
@@ -76,8 +77,17 @@ class Membership:
                     "too, use `quorate task resume %s`",
                     *(self.queue.name, ownership.as_copy, self.queue.name),
                 )
+            same_owner = [] if revision is None else [mod_revision(OWNERSHIP) == revision]
+            if is_new and not await self._may_compare(same_owner):
+                self._compares_ownership = False
+            self.guard = [version(key) > 0, *(same_owner if self._compares_ownership else ())]
             self.name = key.removeprefix(self.queue.keys.workers).decode()
             self._ownership_revision = revision
-            self.guard = [version(key) > 0]
-            if revision is not None:
-                self.guard.append(mod_revision(OWNERSHIP) == revision)
+
+    async def _may_compare(self, conditions: list[Compare]) -> bool:
+        """Every user may read the ownership, but a commit needs a permission for it."""
+        try:
+            await self.queue.store.commit(when=conditions)
+        except PermissionDenied:
+            return False
+        return True

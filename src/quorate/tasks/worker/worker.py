@@ -183,7 +183,8 @@ class Worker:
         job = TaskJob.of(keys, entry.number, entry.progress, call)
         # In a shared process, its neighbours would die with it until they had all failed.
         is_suspect = entry.progress.crashes >= SUSPECT_CRASHES
-        isolation = Isolation.REQUIRED if is_suspect else Isolation.SHARED
+        is_exclusive = slot.feed.rules.concurrency == 1  # it must end when the lease does
+        isolation = Isolation.REQUIRED if is_suspect or is_exclusive else Isolation.SHARED
         starting = asyncio.create_task(self._executor.start(job, isolation, call.policy.timeout))
         slot.starting = starting
         try:

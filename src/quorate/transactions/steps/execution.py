@@ -6,12 +6,14 @@ import asyncio
 import enum
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
+from functools import partial
 from typing import Any, Final, Protocol, TypeAlias
 
 from quorate.ledger.action import Action
-from quorate.runtime.concurrency.tasks import TaskScope, shielded
+from quorate.runtime.concurrency.tasks import TaskScope, ignore_error, shielded
 from quorate.runtime.interpreter.callbacks import finished, refuse_unstarted
 from quorate.runtime.interpreter.user_code import exits_as_errors
 from quorate.transactions.encoding import values
@@ -32,6 +34,7 @@ CANCELLED_ITSELF: Final = Failure(
     "",
     "asyncio.CancelledError",
 )
+_action: Final[ContextVar[Action | None]] = ContextVar("quorate.transactions.job", default=None)
 
 
 class Job(Protocol):
@@ -101,6 +104,7 @@ class LocalExecution:
 
     async def _run(self) -> Outcome:
         action = Action(keeps_result=True)
+        _action.set(action)
         try:
             action.unrecorded[:] = [await self._job.run(action)]
         except asyncio.CancelledError:
@@ -114,6 +118,23 @@ class LocalExecution:
 
     def _report(self, task: asyncio.Task[Outcome]) -> None:
         self.outcome.set_result(STOPPED if task.cancelled() else task.result())
+
+
+class JobThreads(ThreadPoolExecutor):
+    """A loop's default executor, by which a job also lasts as long as its `asyncio.to_thread`."""
+
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        """Start a call. The loop does so in the context of the caller."""
+        future = super().submit(fn, *args, **kwargs)
+        if (action := _action.get()) is not None:
+            action.begin()
+            asyncio.wrap_future(future).add_done_callback(partial(_end_of_thread, action))
+        return future
+
+
+def _end_of_thread(action: Action, thread: asyncio.Future[Any]) -> None:
+    ignore_error(thread)  # the job has it
+    action.end()
 
 
 class LocalExecutor:

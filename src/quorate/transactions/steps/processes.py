@@ -31,6 +31,7 @@ from quorate.transactions.steps.execution import (
     Execution,
     Isolation,
     Job,
+    JobThreads,
     LocalExecution,
     Outcome,
 )
@@ -71,6 +72,7 @@ async def _receive(reader: asyncio.StreamReader) -> Any:
 async def serve_parent(channel: socket.socket) -> None:
     """In a child: run the jobs that the parent sends, until it closes the channel."""
     reader, writer = await asyncio.open_connection(sock=channel)
+    asyncio.get_running_loop().set_default_executor(JobThreads(thread_name_prefix="asyncio"))
     scope = TaskScope(logged_by(logger))
     running: dict[int, LocalExecution] = {}
     watched: set[int] = set()
