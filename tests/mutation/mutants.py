@@ -29,6 +29,7 @@ STREAMS = "streams/"
 TRANSACTIONS = "transactions/"
 GROUPS = "hosting/groups/"
 TREE = "tree/"
+TASKS = "tasks/"
 CUTS = "partition,isolated leader,pause,client cut off"
 CRASHES = "power cut,power cut of all,kill -9,partition"
 BLACKOUTS = "power cut of all,slow disk"
@@ -917,5 +918,35 @@ MUTANTS = (
         "session is None or session.token != token or write",
         "session is None or write",
         CUTS,
+    ),
+    Mutant(
+        "an outbox's row is moved again after its relay has died",
+        TASKS + "outbox/relay.py",
+        "Commit((version(marker) == 0,), writes)",
+        "Commit((), writes)",
+    ),
+    Mutant(
+        "a frozen relay moves a row that was deleted",
+        TASKS + "outbox/relay.py",
+        "return mod_revision(self._epoch_key) == self._epoch",
+        "return mod_revision(self._epoch_key) > -1",
+    ),
+    Mutant(
+        "an outbox's row is deleted though its task was not stored",
+        TASKS + "outbox/relay.py",
+        "for each in moves if result.succeeded)",
+        "for each in moves)",
+    ),
+    Mutant(
+        "a try that died with its worker is forgotten",
+        TASKS + "transitions.py",
+        "reason), crashes=crashes)",
+        "reason), crashes=crashes, tries=progress.tries - 1)",
+    ),
+    Mutant(
+        "two workers start the same tick",
+        TASKS + "schedules.py",
+        "when=[unchanged, *when]",
+        "when=when",
     ),
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 
 import pytest
 from tests.mutation.gate import ROOT, read_killers
@@ -23,4 +24,4 @@ def test_each_record_is_a_seed_or_a_test_that_exists() -> None:
     for killer in read_killers().values():
         if not isinstance(killer, int):
             file, name = killer.partition("[")[0].split("::")
-            assert f"\ndef {name}(" in (ROOT / file).read_text(), killer
+            assert re.search(rf"\n(async )?def {name}\(", (ROOT / file).read_text()), killer
