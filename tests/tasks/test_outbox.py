@@ -369,6 +369,19 @@ async def test_a_relay_that_was_frozen_does_not_move_a_row_again(world) -> None:
     assert await world.keys() == [b"quorate.tasks/default/outbox/epoch"]
 
 
+@in_world
+async def test_rows_wait_in_the_outbox_while_their_queue_is_full(world) -> None:
+    await world.tasks.limit("default", max_tasks=1)
+    await world.tasks.start(quorate.task(keep=0)(notes).using(delay=60), "first")
+    await world.tasks.limit("default", max_tasks=1)
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
+        create_outbox(connection)
+        quorate.task(notes).start_in(connection, "second")
+        world.worker().tasks._outboxes.add(Database(connection))
+        await asyncio.sleep(90)
+    assert world.notes == ["first", "second"]
+
+
 @pytest.mark.parametrize("moment", [0.005, 0.007, 0.009, 0.011, 0.013, 5, 10.02, 10.1])
 @in_world
 async def test_each_row_is_moved_once_whenever_its_relay_dies(world, moment: float) -> None:

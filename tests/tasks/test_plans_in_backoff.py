@@ -6,6 +6,7 @@ import asyncio
 import threading
 
 import pytest
+from msgspec.structs import replace
 from tests.tasks.world import in_world, kill, note, stop
 from tests.transactions.working import left_by_the_dead
 
@@ -72,6 +73,18 @@ async def test_a_cancelled_plan_does_not_wait_for_its_next_try(world, here) -> N
     await world.client.transactions.cancel(started)
     with pytest.raises(TransactionUndone, match="cancelled"):
         await world.client.transactions.result(started, timeout=6)
+    assert world.notes == ["try", "quick"]
+
+
+@in_world
+async def test_nor_does_one_that_an_earlier_release_has_cancelled(world) -> None:
+    world.worker(plans=1)
+    started = await start(world, webhook, undo=quick, retry=HOURLY)
+    await asyncio.sleep(10)
+    ledger = await world.client.transactions._repairs._read(started)
+    await ledger.write(replace(ledger.transaction, phase=Phase.UNDOING))  # the owner stays
+    with pytest.raises(TransactionUndone):
+        await world.client.transactions.result(started, timeout=60)
     assert world.notes == ["try", "quick"]
 
 

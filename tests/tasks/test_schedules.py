@@ -7,11 +7,13 @@ from datetime import UTC, datetime
 
 import pytest
 from tests.tasks.test_tasks import notes, sleeps
-from tests.tasks.world import in_world, kill, note, stop
+from tests.tasks.world import EPOCH, in_world, kill, note, stop
 
 import quorate
 from quorate import InvalidRequest
 from quorate.tasks import definition
+from quorate.tasks.queue import TaskQueue
+from quorate.tasks.schedules import Schedules
 from quorate.tasks.timing import next_tick
 
 
@@ -64,6 +66,14 @@ async def test_each_tick_starts_once_whatever_the_workers_and_their_clocks_do(wo
         workers.append(world.worker())
         await world.tasks.schedule("report", notes, cron="* * * * *", args=["tick"])
     assert [int(each) for each in world.times] == [60, 120, 180, 240, 300]
+
+
+@in_world
+async def test_two_workers_that_both_find_a_tick_due_start_one_task(world) -> None:
+    await world.tasks.schedule("report", notes, every=60, args=["tick"])
+    schedules, due_ms = Schedules(TaskQueue(world.client.store, "default")), int(EPOCH + 61) * 1000
+    await asyncio.gather(*(schedules.tick("report", due_ms, (x * 26).lower, []) for x in "ab"))
+    assert len(await world.tasks.find()) == 1
 
 
 @in_world

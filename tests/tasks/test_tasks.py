@@ -240,6 +240,23 @@ async def test_a_timeout_ends_each_try_and_is_no_outage(world) -> None:
     assert (len(world.notes), round(world.now)) == (2, 10)
 
 
+@pytest.mark.parametrize(
+    ("errors", "tries"),
+    [
+        ({"never_for": (TimeoutError,)}, 1),
+        ({"only_for": (KeyError,)}, 1),
+        ({"only_for": (OSError,)}, 3),
+    ],
+)
+@in_world
+async def test_the_policy_also_says_whether_a_timeout_is_retried(world, errors, tries) -> None:
+    world.worker()
+    slow = sleeps.using(timeout=5, retry=Retry(tries=3, **errors))
+    with pytest.raises(TaskFailed, match="took more than 5 seconds"):
+        await (await world.tasks.start(slow, 100)).result()
+    assert len(world.notes) == tries
+
+
 async def cancels_itself() -> None:
     note("try")
     asyncio.current_task().cancel()
@@ -306,6 +323,55 @@ async def test_a_cancelled_task_frees_its_name_and_cannot_take_it_back(world) ->
         await world.tasks.retry(old.id)
     await world.tasks.delete(old.id)
     assert (await world.tasks.start(reminder, "third")).id == new.id
+
+
+@in_world
+async def test_what_is_asked_right_after_a_cancellation_is_not_lost(world) -> None:
+    worker = world.worker()
+    old = await world.tasks.start(sleeps.using(name="import"), DAY)
+    await asyncio.sleep(1)
+    worker.store.is_reachable.clear()
+    await old.cancel()
+    with pytest.raises(InvalidRequest, match="still being cancelled"):
+        await world.tasks.retry(old.id)
+    new = await world.tasks.start(sleeps.using(name="import"), 0)
+    worker.store.is_reachable.set()
+    assert await new.result() == 1
+    assert (await world.tasks.start(sleeps.using(name="import"), 0)).id == new.id
+
+
+@in_world
+async def test_the_oldest_task_runs_first_whatever_the_clocks_of_their_starters(world) -> None:
+    for error in (3600, 0, -3600):
+        await world.connect(error).tasks.start(notes, error)
+        await asyncio.sleep(0.1)
+    world.worker(concurrency=1)
+    await asyncio.sleep(1)
+    assert world.notes == [3600, 0, -3600]
+
+
+has_begun, may_end = threading.Event(), threading.Event()
+
+
+def blocks() -> int:
+    has_begun.set()
+    may_end.wait()
+    return current_task().tries
+
+
+def test_a_stopped_worker_keeps_a_task_until_its_thread_returns(monkeypatch) -> None:
+    async def main() -> None:
+        async with quorate.AsyncClient("memory:") as client:
+            handle = await client.tasks.start(blocks)
+            working = asyncio.create_task(client.tasks.work("default", grace=0))
+            await asyncio.to_thread(has_begun.wait)
+            working.cancel()
+            await asyncio.gather(working, return_exceptions=True)
+            may_end.set()
+            assert await handle.result(timeout=30) == 1
+
+    monkeypatch.setattr("quorate.tasks.worker.worker.RELEASE_SECONDS", 0)
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize("moment", [0, 0.001, 0.002, 0.003, 0.004, 0.005, 1])

@@ -104,21 +104,13 @@ def test_a_signal_lets_tasks_finish_and_a_second_hands_them_back(client, workers
     assert client.tasks.queues()[0].workers == 0
 
 
-def test_the_children_of_a_killed_worker_end_with_their_subprocesses(client, workers) -> None:
-    worker = workers.start()
+@pytest.mark.parametrize("name", ["SIGKILL", "SIGSTOP"])
+def test_the_tasks_of_a_dead_or_frozen_worker_end_with_subprocesses(client, workers, name) -> None:
+    worker = workers.start("--concurrency", "4", "--processes", "1")
     client.tasks.start(jobs.hangs)
     until(workers.lines)
-    worker.kill()
+    worker.send_signal(signal.Signals[name])
     assert_all_end(workers)
-
-
-def test_a_timeout_ends_a_task_whose_worker_is_frozen(client, workers) -> None:
-    worker = workers.start("--concurrency", "1")
-    child = client.tasks.start(jobs.process_id).result(60)
-    client.tasks.start(jobs.waits_for.using(timeout=2), "never")
-    until(workers.lines)
-    worker.send_signal(signal.SIGSTOP)
-    until(lambda: has_ended(child))
 
 
 def test_a_blocking_task_can_handle_signals(client, workers) -> None:

@@ -51,7 +51,8 @@ class SyncTasks(TasksBody, Blocking[Tasks]):
     def retry(self, task_id: str) -> None:
         """Run a failed or cancelled task again with all its tries, or a delayed one now.
 
-        Raises TaskMissing, and InvalidRequest if it has succeeded or a newer task has its name.
+        Raises TaskMissing, and InvalidRequest if it has succeeded, if its worker is still ending
+        it, or if a newer task has its name.
         """
         self._portal.call(lambda: self._wrapped.retry(task_id), goes_on=True)
 

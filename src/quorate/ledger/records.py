@@ -75,7 +75,7 @@ class Transaction(msgspec.Struct, array_like=True, frozen=True, gc=False):
     phase: Phase
     owner: str = ""
     """The process that runs it, as the end of its key below OWNERS. Empty if none does, or
-    `POSTPONED` and a time while it waits for a retry."""
+    `POSTPONED`, a time and its phase while it waits for a retry."""
     name: str = ""
     """The name that the program gave it, or empty."""
     began_ms: int = 0
@@ -95,8 +95,14 @@ class Transaction(msgspec.Struct, array_like=True, frozen=True, gc=False):
     @property
     def due_ms(self) -> int:
         """When a worker should take it for a retry, or 0 if it does not wait for one."""
-        found = re.fullmatch(POSTPONED + r"([0-9]{1,14})", self.owner)
-        return int(found[1]) if found else 0
+        if not (found := re.fullmatch(POSTPONED + r"([0-9]{1,14})-([0-9])", self.owner)):
+            return 0
+        # The `cancel` of an earlier release changes only the phase. The undo is due at once.
+        return int(found[1]) if int(found[2]) == self.phase else 1
+
+    def postponed(self, due_ms: int) -> Transaction:
+        """Return the record of this transaction while it waits for a retry."""
+        return msgspec.structs.replace(self, owner=f"{POSTPONED}{due_ms}-{self.phase.value}")
 
 
 class PlannedCall(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -121,7 +121,7 @@ class TaskQueue:
         name = entry.progress.name_number
         if new is None:
             changes += self.deletions(number, name)
-        elif name and new.state in {TaskState.FAILED, TaskState.CANCELLED}:
+        elif name and (new.is_cancelling or new.state in {TaskState.FAILED, TaskState.CANCELLED}):
             key, own = keys.names + name.encode(), number.encode()
             changes.append(Commit((value(key) == TAKEN + own,), (Put(key, FREE + own),)))
         return changes

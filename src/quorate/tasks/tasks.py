@@ -26,6 +26,7 @@ from quorate.recipes.context import ClaimContext
 from quorate.runtime.concurrency.stopping import stopping_after
 from quorate.runtime.ports import Randomness
 from quorate.store.arguments import checked
+from quorate.store.clock import store_time
 from quorate.store.compare import value, version
 from quorate.store.ownership import note_server
 from quorate.store.types import Get, KeyValue, Operation, Put
@@ -96,8 +97,9 @@ class Tasks:
         arguments that can't be stored, and QuotaExceeded if the queue is full.
         """
         start = start_of(task, arguments, keywords)
-        queue, number = self._queue(start.queue), self._numbers.next()
-        operations = start.operations(queue.keys, number, await self._start_time())
+        queue, now = self._queue(start.queue), await self._start_time()
+        number = self._numbers.next()
+        operations = start.operations(queue.keys, number, now)
         if name := start.call.name_number:
             operations.append(Get(queue.keys.names + name.encode()))
         answer = await self._commit_within_quota(queue, operations)
@@ -182,11 +184,16 @@ class Tasks:
     async def retry(self, task_id: str) -> None:
         """Run a failed or cancelled task again with all its tries, or a delayed one now.
 
-        Raises TaskMissing, and InvalidRequest if it has succeeded or a newer task has its name.
+        Raises TaskMissing, and InvalidRequest if it has succeeded, if its worker is still ending
+        it, or if a newer task has its name.
         """
         while True:
             queue, entry, call = await self._find(task_id)
             state, name = entry.progress.state, entry.progress.name_number
+            if entry.progress.is_cancelling:
+                raise InvalidRequest(
+                    f"the task {task_id} is still being cancelled: retry it once it has ended"
+                )
             if state in {TaskState.READY, TaskState.RUNNING}:
                 return
             if state is TaskState.SUCCEEDED:
@@ -393,6 +400,7 @@ class Tasks:
         if not self._is_server_noted:  # so that the workers of a later dump know that it is one
             await note_server(self._store)
             self._is_server_noted = True
+        self._numbers.set_time((await store_time(self._store)).now_ms)
         return await now_ms(self._store)
 
     async def _commit_within_quota(self, queue: TaskQueue, operations: list[Operation]) -> object:

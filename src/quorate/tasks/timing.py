@@ -14,6 +14,7 @@ from quorate.store.port import Store
 
 YEARS_MAX_SECONDS: Final = 100 * 365 * 24 * 3600
 CATCH_UP_MAX: Final = 1_000
+CLOCK_TOLERANCE_MS: Final = 1_000
 
 
 @dataclass
@@ -42,11 +43,19 @@ class TaskNumbers:
         self._clock = clock
         self._randomness = randomness
         self._last = 0
+        self._correction_ms = 0
+
+    def set_time(self, store_ms: int) -> None:
+        """Go by the store's time from now on, if this machine's clock is wrong."""
+        correction_ms = store_ms - self._clock.wall() // MILLISECOND
+        if abs(correction_ms - self._correction_ms) > CLOCK_TOLERANCE_MS:
+            self._correction_ms, self._last = correction_ms, 0
 
     def next(self) -> str:
         """Return a new number."""
+        milliseconds = self._clock.wall() // MILLISECOND + self._correction_ms
         # 256 for each millisecond. The random rest tells processes and threads apart.
-        self._last = order = max(self._last + 1, self._clock.wall() // MILLISECOND << 8)
+        self._last = order = max(self._last + 1, milliseconds << 8)
         return f"{order:013x}{self._randomness.bits(52):013x}"
 
 

@@ -12,6 +12,7 @@ from quorate.ledger.task_records import Progress, StoredCall, TaskState
 from quorate.runtime.ports import Randomness
 from quorate.tasks.timing import YEARS_MAX_SECONDS
 from quorate.transactions.steps.execution import Outcome
+from quorate.transactions.steps.functions import path_of
 from quorate.transactions.steps.retries import Cause, Failure, Retry
 
 FAILED_KEEP_MS: Final = 7 * 24 * 3600 * 1000
@@ -65,6 +66,16 @@ def after_try(
     if pause is None:
         return _finished(progress, TaskState.FAILED, now_ms, max(call.keep_ms, FAILED_KEEP_MS))
     return _waiting(progress, now_ms, pause)
+
+
+def timed_out(call: StoredCall) -> Failure:
+    """Return the failure of a try that has used up its timeout."""
+    # By their paths, since only the process that runs a task imports its classes of errors.
+    policy, kinds = call.policy, set(map(path_of, (TimeoutError, OSError, Exception)))
+    is_wanted = not policy.only_for or not kinds.isdisjoint(policy.only_for)
+    cause = Cause.ERROR if is_wanted and kinds.isdisjoint(policy.never_for) else Cause.PERMANENT
+    text = f"TimeoutError: {call.function} took more than {policy.timeout:g} seconds"
+    return Failure(cause, text, error_class="builtins.TimeoutError")
 
 
 def result_too_large(encoded: bytes) -> str:

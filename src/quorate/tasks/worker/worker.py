@@ -113,7 +113,7 @@ class Worker:
             try:
                 await self._drain(grace)
             finally:
-                await self._leave(members, outboxes)
+                await self._leave_when_idle(members, outboxes)
 
     async def stop(self) -> None:
         """Stop as if `run` were cancelled, and wait until it has returned."""
@@ -185,7 +185,7 @@ class Worker:
         is_suspect = entry.progress.crashes >= SUSPECT_CRASHES
         is_exclusive = slot.feed.rules.concurrency == 1  # it must end when the lease does
         isolation = Isolation.REQUIRED if is_suspect or is_exclusive else Isolation.SHARED
-        starting = asyncio.create_task(self._executor.start(job, isolation, call.policy.timeout))
+        starting = asyncio.create_task(self._executor.start(job, isolation))
         slot.starting = starting
         try:
             await ended(starting)
@@ -198,9 +198,8 @@ class Worker:
             execution.kill()
         timer = None
         if (seconds := call.policy.timeout) is not None:
-            text = f"TimeoutError: {call.function} took more than {seconds:g} seconds"
-            late = Failure(Cause.ERROR, text, error_class="builtins.TimeoutError")
-            timer = asyncio.get_running_loop().call_later(seconds, slot.end, late)
+            loop = asyncio.get_running_loop()
+            timer = loop.call_later(seconds, lambda: slot.end(transitions.timed_out(call)))
         try:
             outcome = await shielded(execution.outcome)
         except asyncio.CancelledError:
@@ -260,9 +259,8 @@ class Worker:
         while member.line.key is not None:
             await member.line.key.wait_lost()
             logger.warning("this worker's lease for the queue %s may have ended", member.queue.name)
-            if (
-                feed.rules.concurrency == 1
-            ):  # the queue is a lock, which another may get from now on
+            # A queue that runs one task at a time is a lock, which another worker may now get.
+            if feed.rules.concurrency == 1:
                 for slot in self._slots:
                     if slot.feed is feed:
                         slot.end(STOPPED)
@@ -283,16 +281,31 @@ class Worker:
                 slot.end(STOPPED)
             await self._wait_for_tries(RELEASE_SECONDS)
 
-    async def _wait_for_tries(self, seconds: float) -> None:
+    async def _wait_for_tries(self, seconds: float | None) -> None:
         async with stopping_after(seconds):
             for each in list(self._tries):
                 await ended(each)
 
-    async def _leave(self, members: list[Membership], sources: Sequence[Source]) -> None:
-        try:
+    async def _leave_when_idle(self, members: list[Membership], sources: Sequence[Source]) -> None:
+        """Leave the queues. If a thread can't be ended, its task stays ours until it returns."""
+
+        async def leave() -> None:
             await self._scope.close()
             for member in members:
                 member.line.leave()
+
+        async def linger() -> None:
+            try:
+                await self._wait_for_tries(None)
+            finally:
+                await leave()
+
+        try:
+            if self._slots and self._context.scope.clean_up(linger(), name="task-threads"):
+                logger.warning("%d tasks can't be ended, and go on in threads", len(self._slots))
+                await asyncio.sleep(0)  # once it has begun, closing the client ends it properly
+            else:
+                await leave()
             for source in sources:
                 await source.close()
         finally:

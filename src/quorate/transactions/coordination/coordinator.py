@@ -34,7 +34,6 @@ from quorate.ledger.duties import PROCESS_ENDED, deciding_part, holds_locks, lef
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.owner import Owner
 from quorate.ledger.records import (
-    POSTPONED,
     Named,
     Part,
     PartKind,
@@ -397,8 +396,7 @@ class Coordinator:
 
     async def postpone(self, ledger: Ledger, due_ms: int) -> None:
         """Give up a transaction until its next try is due. Raises TransactionLost."""
-        waiting = replace(ledger.transaction, owner=f"{POSTPONED}{due_ms}")
-        await self._stubbornly(partial(ledger.write, waiting))
+        await self._stubbornly(partial(ledger.write, ledger.transaction.postponed(due_ms)))
         ledger.leave()
 
     async def note_retry(

@@ -310,7 +310,7 @@ class Caller:
             isolation = Isolation.SHARED if job.is_async else Isolation.PREFERRED
         last_crash = ""
         for _ in range(CRASHES_MAX):
-            execution = await children.start(job, isolation, timeout)
+            execution = await children.start(job, isolation)
             try:
                 async with asyncio.timeout(timeout):
                     outcome = await shielded(execution.outcome)

@@ -77,10 +77,8 @@ class Execution(Protocol):
 class Executor(Protocol):
     """Runs jobs: in this process, or in its children."""
 
-    async def start(
-        self, job: Job, isolation: Isolation = Isolation.SHARED, seconds: float | None = None
-    ) -> Execution:
-        """Start a job that may take some `seconds`. The wait for a process is over on return."""
+    async def start(self, job: Job, isolation: Isolation = Isolation.SHARED) -> Execution:
+        """Start a job. The wait for a process is over when this returns."""
 
 
 class LocalExecution:
@@ -147,7 +145,6 @@ class LocalExecutor:
         self,
         job: Job,
         isolation: Isolation = Isolation.SHARED,  # noqa: ARG002  there is one process
-        seconds: float | None = None,  # noqa: ARG002  and only the caller can end the job
     ) -> Execution:
         """Start a job."""
         return LocalExecution(job, self._scope)

@@ -10,7 +10,6 @@ Parent and child exchange pickles over a socket pair. These are never stored.
 from __future__ import annotations
 
 import asyncio
-import faulthandler
 import itertools
 import logging
 import os
@@ -48,8 +47,6 @@ EXIT_SECONDS: Final = 5.0
 RESTART_SECONDS: Final = 1.0
 STARTS_MAX: Final = 3
 """How many children in a row may fail to start before a pool gives up."""
-WATCHDOG_SECONDS: Final = 3.0
-"""How long after a job's timeout its process ends by itself, in case the parent is frozen."""
 
 logger: logging.Logger = logging.getLogger("quorate.worker")
 
@@ -75,21 +72,14 @@ async def serve_parent(channel: socket.socket) -> None:
     asyncio.get_running_loop().set_default_executor(JobThreads(thread_name_prefix="asyncio"))
     scope = TaskScope(logged_by(logger))
     running: dict[int, LocalExecution] = {}
-    watched: set[int] = set()
 
     def report(number: int, outcome: asyncio.Future[Outcome]) -> None:
         del running[number]
-        if number in watched:
-            watched.remove(number)
-            faulthandler.cancel_dump_traceback_later()
         _send(writer, number, outcome.result())
 
     _send(writer, "ready")
     while (orders := await _receive(reader)) is not None:
-        for number, job, seconds in orders:
-            if seconds is not None:  # its thread needs no GIL
-                faulthandler.dump_traceback_later(seconds + WATCHDOG_SECONDS, exit=True, file=2)
-                watched.add(number)
+        for number, job in orders:
             if job is not None:
                 running[number] = LocalExecution(job, scope)
                 running[number].outcome.add_done_callback(partial(report, number))
@@ -164,26 +154,26 @@ class _Child:
         """Whether it takes no more jobs, and ends after those that it has."""
         self._writer: asyncio.StreamWriter | None = None
         self._numbers = itertools.count()
-        self._orders: list[tuple[int, Job | None, float | None]] = []
+        self._orders: list[tuple[int, Job | None]] = []
 
     @property
     def load(self) -> int:
         return len(self.running) + self.reserved
 
-    def start(self, job: Job, seconds: float | None, *, is_alone: bool) -> _ChildExecution:
+    def start(self, job: Job, *, is_alone: bool) -> _ChildExecution:
         number = next(self._numbers)
         self.running[number] = _ChildExecution(
             self, number, is_async=job.is_async, is_alone=is_alone
         )
         self.started += 1
-        self.send(number, job, seconds if is_alone else None)
+        self.send(number, job)
         return self.running[number]
 
-    def send(self, number: int, job: Job | None, seconds: float | None = None) -> None:
+    def send(self, number: int, job: Job | None) -> None:
         """Send a job, or None to cancel it. Those of one turn of the loop wake the child once."""
         if not self._orders:
             asyncio.get_running_loop().call_soon(self._flush)
-        self._orders.append((number, job, seconds))
+        self._orders.append((number, job))
 
     def _flush(self) -> None:
         orders, self._orders = self._orders, []
@@ -284,9 +274,7 @@ class ProcessPool:
         self._janitor: subprocess.Popen[bytes] | None = None
         self._trimming: asyncio.TimerHandle | None = None
 
-    async def start(
-        self, job: Job, isolation: Isolation = Isolation.SHARED, seconds: float | None = None
-    ) -> Execution:
+    async def start(self, job: Job, isolation: Isolation = Isolation.SHARED) -> Execution:
         """Start a job. The wait for a process is over when this returns."""
         failures = 0
         while not self._options.falls_back or self._failed_starts < STARTS_MAX:
@@ -297,7 +285,7 @@ class ProcessPool:
                 logger.error("can't start a child process, and will try again: %s", error)  # noqa: TRY400  the text says it all
             if child is not None and await self._wait_for(child):
                 is_alone = child.is_exclusive or not self._options.is_shared
-                execution = child.start(job, seconds, is_alone=is_alone)
+                execution = child.start(job, is_alone=is_alone)
                 child.is_retired |= child.started == self._options.jobs_per_process
                 return execution
             failures += child is not None and not child.is_ready.result()
@@ -350,6 +338,7 @@ class ProcessPool:
             self._janitor = subprocess.Popen(  # noqa: S603  a constant
                 janitor.COMMAND, stdin=subprocess.PIPE, bufsize=0, start_new_session=True
             )
+            self._scope.spawn(self._send_heartbeats(), name="janitor")
         child = _Child(self._command, self._environment)
         self._children.append(child)
         self._tell_janitor()
@@ -373,6 +362,11 @@ class ProcessPool:
     def _forget(self, child: _Child) -> None:
         self._children.remove(child)
         self._tell_janitor()
+
+    async def _send_heartbeats(self) -> None:
+        while True:
+            await asyncio.sleep(janitor.HEARTBEAT_SECONDS)
+            self._tell_janitor()
 
     def _tell_janitor(self) -> None:
         if self._janitor is not None and self._janitor.stdin is not None:
