@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 from sqlalchemy import create_engine
@@ -58,7 +58,7 @@ def _create(shared_servers: SharedServers, dialect: str) -> str:
     address = shared_servers.postgresql() if is_postgresql else shared_servers.mariadb()
     driver = "postgresql+psycopg" if is_postgresql else "mysql+pymysql"
     engine = create_engine(f"{driver}://{address}", isolation_level="AUTOCOMMIT")
-    name = f"tests{os.getpid()}"
+    name = f"tests_{uuid4().hex[:8]}"  # each conftest that imports the fixture gets its own
     with engine.connect() as connection:
         connection.exec_driver_sql(f"CREATE DATABASE {name}")
     engine.dispose()
