@@ -17,7 +17,7 @@ from quorate.cli.options import add_cluster, add_timeout, new_parser
 from quorate.cli.worker_program import Program, load_program, log_to_stderr
 from quorate.client.async_client import AsyncClient
 from quorate.errors import ConfigurationError, InvalidRequest, PermissionDenied, UnsupportedByEngine
-from quorate.platforms.processes import cpu_count
+from quorate.platforms.processes import HAS_PROCESS_GROUPS, cpu_count
 from quorate.runtime.concurrency.tasks import ended, wait_for_one
 from quorate.tasks.definition import declarations
 from quorate.tasks.worker.membership import outlast
@@ -218,7 +218,7 @@ async def _children(
     parsed: argparse.Namespace, options: PoolOptions
 ) -> AsyncIterator[ProcessPool | None]:
     """Provide a pool of child processes, or None if the functions run in this process."""
-    if options.size < 1 or sys.platform == "win32":
+    if options.size < 1 or not HAS_PROCESS_GROUPS:
         yield None
         return
     # So that `Client()` in a function reaches the worker's store.

@@ -12,6 +12,7 @@ from typing import Final
 
 from quorate.platforms import procfs
 
+HAS_PROCESS_GROUPS: Final[bool] = sys.platform != "win32"
 PARENT_CHECK_SECONDS: Final = 0.05
 MACOS_OPEN_FILES: Final = 256
 OPEN_MAX: Final = 10_240
