@@ -12,7 +12,8 @@ MODULES: Final = (
     *("quorate", "quorate.errors", "quorate.client", "quorate.store", "quorate.recipes"),
     *("quorate.fencing", "quorate.fencing.sqlalchemy", "quorate.migration", "quorate.sorting"),
     *(f"quorate.discovery.{name}" for name in ("aiohttp", "grpc", "httpx")),
-    *("quorate.sql", "quorate.transactions", "quorate.testing", "quorate.testing.contract"),
+    *("quorate.sql", "quorate.tasks", "quorate.transactions"),
+    *("quorate.testing", "quorate.testing.contract"),
     *(f"quorate.transactions.{name}" for name in ("participant", "headers", "logs")),
     *(f"quorate.transactions.{name}" for name in ("grpc", "celery", "alembic")),
 )
