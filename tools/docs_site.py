@@ -31,7 +31,7 @@ API: Final = {
     "files": ("Files", "files", "client.sync_files"),
     "streams": ("Event streams", "streams", "client.sync_topic", "client.topic_mixins"),
     "znodes": ("Znodes", "tree", "client.sync_znodes"),
-    "tasks": ("Background tasks", "tasks", "client.sync_tasks"),
+    "tasks": ("Background tasks", "tasks", "client.sync_tasks", "ledger.task_records"),
     "transactions": ("Transactions", "transactions", "client.sync_transactions"),
     "sorting": ("Sorting", "sorting"),
     "backups": ("Backups", "backup", "client.sync_backups"),
