@@ -10,7 +10,6 @@ from quorate.cli.connection import with_client
 from quorate.cli.options import add_connection, new_parser
 from quorate.client.async_client import AsyncClient
 from quorate.client.engine_table import need_store
-from quorate.gateways.console.standalone import serving
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -33,6 +32,9 @@ def build_parser() -> argparse.ArgumentParser:
 
 def run(arguments: list[str]) -> int:
     """Serve the console until it is stopped."""
+    # Help and completion build this command's parser, and must not load the web server.
+    from quorate.gateways.console.standalone import serving
+
     parsed = build_parser().parse_args(arguments)
     need_store(parsed.url)
 
