@@ -94,7 +94,7 @@ async def test_a_backlog_takes_about_two_requests_for_each_task(
     world.costs.clear()
     for _ in range(workers):
         world.worker(concurrency=slots)
-    while len(world.notes) < 2000:  # noqa: ASYNC110
+    while len(world.notes) < 2000:  # noqa: ASYNC110  virtual time
         await asyncio.sleep(0.01)
     assert world.costs["requests"] / 2000 <= requests
     await asyncio.sleep(1)

@@ -153,7 +153,7 @@ def test_the_clusters_own_databases(task) -> None:
         with database.transaction() as tx:
             create_outbox(tx)
             started = task.start_in(tx, 1)
-        with pytest.raises(LookupError), database.transaction() as tx:  # noqa: PT012
+        with pytest.raises(LookupError), database.transaction() as tx:  # noqa: PT012  it rolls back
             task.start_in(tx, 2)
             raise LookupError
         client.tasks.add_outbox(database)

@@ -95,7 +95,7 @@ async def shop(client: AsyncClient) -> None:
         with suppress(QuorateError):
             await order_one(client, order)
     for order, task_id in list(real.committed.items()):
-        while not (info := await answered(lambda at=task_id: tasks.info(at))).state.is_finished:  # noqa: ASYNC110
+        while not (info := await answered(lambda at=task_id: tasks.info(at))).state.is_finished:  # noqa: ASYNC110  virtual time
             await asyncio.sleep(1)
         own = [tries for each, _, tries in real.tries if each == order]
         assert len(own) == len(set(own)), f"a try of order {order} was forgotten: {own}"

@@ -16,7 +16,7 @@ def build_parser() -> argparse.ArgumentParser:
     """Return the parser of this command."""
     parser = new_parser(
         "console",
-        f"{__doc__}\n\nIt has no login: whoever opens it acts with the credentials of --url.\n"
+        f"{__doc__}\n\nIt has no login: every visitor acts with the credentials of --url.\n"
         "So it only listens on loopback. It runs until stopped.",
         example="quorate console --url postgresql://app@localhost/shop",
     )

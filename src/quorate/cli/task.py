@@ -170,7 +170,7 @@ async def _change_tasks(tasks: Tasks, parsed: argparse.Namespace) -> int:
 
     async def change(task_id: str) -> None:
         try:
-            # Workers go on meanwhile, so the end of a long list may no longer match.
+            # Workers go on meanwhile, so a task late in a long list may have changed.
             if states and (await tasks.info(task_id)).state not in states:
                 return
             if await getattr(tasks, parsed.command)(task_id) is False:

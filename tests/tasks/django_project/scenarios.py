@@ -20,7 +20,7 @@ settings.configure(
         }
     },
 )
-django.setup()
+django.setup()  # the imports below need the settings
 
 from django.core.management import call_command  # noqa: E402
 from django.db import transaction  # noqa: E402

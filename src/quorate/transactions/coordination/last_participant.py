@@ -2,7 +2,7 @@
 
 Its branch inserts a proof, all other parts are made ready, and the record says which part decides.
 Then the database commits. Until the store has its decision, only the proof says how the transaction
-ends: whoever owns the record asks the database, and nobody else may undo anything.
+ends: the owner of the record asks the database, and nobody else may undo anything.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """What a transaction writes to the store when a database decides it: on record first, then applied.
 
 The database frees its locks before these writes happen, so a later transaction may get to the same
-key first. Each therefore joins a lane for the key while it holds its locks. Whoever writes the key
+key first. Each therefore joins a lane for the key while it holds its locks. The writer of the key
 removes those before it from the lane, and they leave the key alone.
 """
 
