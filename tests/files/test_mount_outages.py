@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import fcntl
 import os
 import signal
@@ -222,9 +223,18 @@ def test_bytes_whose_permit_has_expired_are_sent_again_or_else_reported(mounts: 
         asyncio.run(expire_permits())
     is_same = (mounts.soft / "kept").read_bytes() == data
     assert is_same
-    assert error_of(os.fsync, descriptor) == "EIO"
-    os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-    assert error_of(os.pread, descriptor, 1, 0) == "EIO"
+
+    def is_loss_known() -> bool:
+        """An fsync fails before it learns of the permit if the node is just deleting the bytes."""
+        assert error_of(os.fsync, descriptor) == "EIO"
+        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+        try:
+            assert os.pread(descriptor, 1, 0) == bytes(1)
+        except OSError as error:
+            return error.errno == errno.EIO
+        return False
+
+    until(is_loss_known)
     assert error_of(os.close, descriptor) == "EIO"
     until(lambda: (mounts.soft / "file").stat().st_size == len(b"old"))
     (mounts.soft / "file").write_bytes(b"again")
