@@ -168,6 +168,7 @@ BY_HAND: Final = {
     *(("SyncClaim", each) for each in ("held", "locked", "acquire", "try_acquire", "release")),
     ("SyncElection", "proclaim"),
     ("SyncDatabase", "run"),
+    ("SyncTransaction", "commit"),
     ("SyncDatabase", "timeout"),
     ("SyncFiles", "watch"),
     ("SyncTopic", "producer"),
@@ -193,7 +194,10 @@ PAGES: Final = {
 """Iterators that have a method for whole pages, so that not every item waits for the loop."""
 DIRECT: Final = {
     *(("KV", each) for each in ("get", "put", "delete", "commit")),
-    *(("SyncMap", each) for each in ("get", "get_entry")),
+    *(("SyncMap", each) for each in ("get", "get_entry", "put", "delete")),
+    *(("SyncDatabase", each) for each in ("execute", "executemany", "batch")),
+    ("SyncTransaction", "execute"),
+    ("SyncTopic", "send"),
 }
 """Methods that the caller's thread may do by itself: see `client/direct.py`."""
 THREAD_SAFE: Final = {"SyncMergingValues"}
@@ -395,9 +399,9 @@ def _body(method: Function, owner: str, decorators: set[str], returns: str) -> I
     work = target if call.endswith("()") else f"lambda: {call}"
     run = "call" if isinstance(method, ast.AsyncFunctionDef) else "run"
     goes_on = ", goes_on=True" * (run == "call" and bool({called, (owner, called)} & GO_ON))
-    work += (
-        ", goes_on=may_write(sql)" if (owner, called) == ("SyncDatabase", "execute") else goes_on
-    )
+    if (owner, called) == ("SyncDatabase", "execute"):
+        goes_on = ", goes_on=may_write(sql)"
+    work += goes_on
     kind = re.split(r"\W", returns)[0]
     if kind in LOADED_WHEN_USED and HOMES[kind] != HOMES[owner]:
         made = target if "property" in decorators else f"self._portal.{run}({work})"

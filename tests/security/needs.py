@@ -16,9 +16,9 @@ def rows(**by_need: str) -> dict[str, str]:
 
 NEEDS = {
     "listen": rows(
-        anybody="AskStatus, AskAccounts, AskChallenge, LogIn, ShowToken, CloseWatch",
+        anybody="AskStatus, AskAccounts, AskChallenge, LogIn, ShowToken, CloseWatch, Recall",
         users="""AskMembers, AskLeases, AskAlarms, AskGossip, AskRing, AskHealth, GrantLease,
-            AskMaps""",
+            AskMaps, OfferLine, AttachLine""",
         permitted="""Vouch, Write, ReadAll, KeepAlive, TimeToLive, OpenWatch, ChangeMembers,
             TransferLeadership, SaveSnapshot, PlaceNode, SetCopies,
             Put, Delete, DeleteRange, Commit, Enqueue, RevokeLease, Compact, RaiseAlarm,

@@ -9,11 +9,14 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
+from quorate.client._direct_sql import DirectDatabase, DirectTransaction
 from quorate.client.blocks import guard, guarded
-from quorate.client.portal import Portal, iterate
+from quorate.client.direct import DirectCalls, call_directly, may_call_directly
+from quorate.client.portal import iterate
 from quorate.errors import StatementFailed
 from quorate.runtime.interpreter.callbacks import plain_function
 from quorate.sql.client.database import Database, Transaction, Tries
+from quorate.sql.client.direct_calls import plan_commit
 from quorate.sql.client.parameters import Given
 from quorate.sql.client.result import Result
 from quorate.sql.client.syntax import QUERIES, verb_of
@@ -28,11 +31,12 @@ def may_write(sql: object) -> bool:
     return not isinstance(sql, str) or verb_of(sql) not in QUERIES
 
 
-class DatabaseBody(Generic[TransactionT]):
+class DatabaseBody(DirectCalls[Database], Generic[TransactionT]):
     """Runs functions as transactions, and gives results of any size in parts."""
 
-    _portal: Portal
-    _wrapped: Database
+    def _make_twin(self) -> Database:
+        self._timeout = self._wrapped.timeout
+        return DirectDatabase(self._portal, self._wrapped)
 
     @property
     def timeout(self) -> float:
@@ -41,7 +45,7 @@ class DatabaseBody(Generic[TransactionT]):
 
     @timeout.setter
     def timeout(self, seconds: float) -> None:
-        self._wrapped.timeout = seconds
+        self._wrapped.timeout = self._timeout = seconds
 
     def batches(
         self,
@@ -87,11 +91,27 @@ class DatabaseBody(Generic[TransactionT]):
                     raise
 
 
-class TransactionBody:
+class TransactionBody(DirectCalls[Transaction]):
     """Commits at the end of a `with`, and rolls back after an exception."""
 
-    _portal: Portal
-    _wrapped: Transaction
+    def _make_twin(self) -> Transaction:
+        self._timeout = self._wrapped._database.timeout  # noqa: SLF001  its own twin
+        return DirectTransaction(self._portal, self._wrapped)
+
+    def commit(self) -> None:
+        """Commit the transaction. This also happens at the end of the `with`.
+
+        If it fails, the transaction has ended, and another call raises the same error.
+        """
+        if not self._commit_directly():
+            self._portal.call(self._wrapped.commit, goes_on=True)
+
+    def _commit_directly(self) -> bool:
+        is_direct = self._twin is not None and may_call_directly(self._portal, self._timeout)
+        if not is_direct or (call := plan_commit(self._wrapped)) is None:
+            return False
+        call_directly(self._portal, call, goes_on=True)
+        return True
 
     def __enter__(self) -> Self:
         self._wrapped._enter()  # noqa: SLF001  it waits for nothing, so it needs no portal
@@ -105,6 +125,8 @@ class TransactionBody:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        if error is None and self._commit_directly():
+            return
         # Without a client nothing is left to roll back, but a commit must say that it has failed.
         end = self._portal.finish if error is None else self._portal.release
         end(lambda: self._wrapped.__aexit__(kind, error, trace))

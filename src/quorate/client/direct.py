@@ -1,22 +1,51 @@
 """Lets a blocking caller do a simple call in its own thread, on a `DirectLine`.
 
-The call runs the usual async method, of a twin of the async object. Below the twin is a store or a
-key client whose methods block, so that the method returns without an event loop.
+The call runs the usual async method, of a twin of the async object. The twin checks and encodes the
+arguments as always. Where the original would wait for the loop, the twin blocks in `call_directly`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from quorate.client.portal import Portal
+from quorate.errors import InvalidRequest, OutcomeUnknown
 from quorate.runtime.interpreter.caching import cached_property
+
+if TYPE_CHECKING:
+    from quorate.engines.cluster.direct_call import DirectCall
 
 Result = TypeVar("Result")
 Wrapped = TypeVar("Wrapped")
 
 TIMEOUT_SECONDS_MIN: Final = 2.0
 """A call with a shorter timeout has no time for an attempt on the line."""
+
+
+def may_call_directly(portal: Portal, timeout: float) -> bool:
+    """Return whether this thread may send a request by itself now."""
+    return timeout >= TIMEOUT_SECONDS_MIN and portal.allows_direct_calls(timeout)
+
+
+def call_directly(portal: Portal, call: DirectCall[Result], *, goes_on: bool) -> Result:
+    """Return or raise what the call on the loop would. `goes_on` is that of `Portal.call`."""
+    try:
+        call.ask()
+        if not call.is_accepted:
+            return portal.call(call.outcome)
+        call.release()
+    except BaseException as error:
+        if call.is_accepted or not portal.is_open:
+            call.release()
+        if call.is_over:
+            raise
+        if isinstance(error, InvalidRequest) and call.may_be_sent and not portal.is_open:
+            message = "the client was closed while a request was waiting for its response"
+            raise OutcomeUnknown(message) from error
+        portal.finish_later(call.go_on if goes_on else call.cancel)
+        raise
+    return call.result
 
 
 class DirectCalls(Generic[Wrapped]):
@@ -39,7 +68,7 @@ class DirectCalls(Generic[Wrapped]):
         self, method: Callable[[Wrapped], Coroutine[Any, Any, Result]], *, goes_on: bool = False
     ) -> Result:
         twin = self._twin
-        if twin is None or not self._portal.allows_direct_calls(self._timeout):
+        if twin is None or not may_call_directly(self._portal, self._timeout):
             return self._portal.call(lambda: method(self._wrapped), goes_on=goes_on)
         work = method(twin)
         try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from quorate.client.direct import TIMEOUT_SECONDS_MIN, DirectCalls
+from quorate.client.direct import DirectCalls
 from quorate.client.kv import AsyncKV
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ class KVBody(DirectCalls[AsyncKV]):
 
     def _make_twin(self) -> AsyncKV | None:
         store, timeout = self._wrapped._store, self._wrapped._timeout  # noqa: SLF001  its own twin
-        if not hasattr(store, "direct_line") or timeout < TIMEOUT_SECONDS_MIN:
+        if not hasattr(store, "direct_line"):
             return None
         from quorate.client._direct_store import DirectStore
 

@@ -9,9 +9,10 @@ from copy import copy
 from typing import Any, Generic, cast
 
 from quorate.client._direct_maps import DirectKeys
-from quorate.client.direct import TIMEOUT_SECONDS_MIN, DirectCalls
+from quorate.client.direct import DirectCalls
 from quorate.client.portal import iterate
 from quorate.dht.client import codecs
+from quorate.dht.client.bulk_order import BulkOrder
 from quorate.dht.client.codecs import Value
 from quorate.dht.client.encoded_keys import PlainKeyClient
 from quorate.dht.client.maps import KeyT, Map
@@ -36,10 +37,11 @@ class MapBrackets(DirectCalls[Map[KeyT, Value]], Generic[KeyT, Value]):
             return None
         self._timeout = keys.router.timeout
         # A user's codec need not be thread safe.
-        if type(codec).__module__ != codecs.__name__ or self._timeout < TIMEOUT_SECONDS_MIN:
+        if type(codec).__module__ != codecs.__name__:
             return None
         twin = copy(self._wrapped)
-        twin._encoded_keys = cast("PlainKeyClient", DirectKeys(self._portal, keys, keys.router))  # noqa: SLF001  the same
+        direct = DirectKeys(self._portal, keys, keys.router, twin._order)  # noqa: SLF001  the same
+        twin._encoded_keys, twin._order = cast("PlainKeyClient", direct), BulkOrder()  # noqa: SLF001  the same
         return twin
 
     def __getitem__(self, key: KeyT) -> Value:
@@ -49,10 +51,10 @@ class MapBrackets(DirectCalls[Map[KeyT, Value]], Generic[KeyT, Value]):
         return found
 
     def __setitem__(self, key: KeyT, value: Value) -> None:
-        self._portal.call(lambda: self._wrapped.put(key, value), goes_on=True)
+        self._call(lambda wrapped: wrapped.put(key, value), goes_on=True)
 
     def __delitem__(self, key: KeyT) -> None:
-        self._portal.call(lambda: self._wrapped.delete(key), goes_on=True)
+        self._call(lambda wrapped: wrapped.delete(key), goes_on=True)
 
     def __contains__(self, key: KeyT) -> bool:
         return self._call(lambda wrapped: wrapped.get(key, _Absent.ABSENT)) is not _Absent.ABSENT

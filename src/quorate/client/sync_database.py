@@ -27,7 +27,7 @@ class SyncTransaction(TransactionBody, Blocking[Transaction]):
 
     def execute(self, sql: str, parameters: Given = ()) -> Result:
         """Run a statement. If SQLite refuses it, the transaction stays open."""
-        return self._portal.call(lambda: self._wrapped.execute(sql, parameters))
+        return self._call(lambda wrapped: wrapped.execute(sql, parameters))
 
     def executemany(self, sql: str, rows: Iterable[Given]) -> Result:
         """Run a statement once for each set of parameters."""
@@ -38,13 +38,6 @@ class SyncTransaction(TransactionBody, Blocking[Transaction]):
         """Run several statements in one request. If one fails, those before it have run."""
         statements = collected(statements)
         return self._portal.call(lambda: self._wrapped.batch(statements))
-
-    def commit(self) -> None:
-        """Commit the transaction. This also happens at the end of the `with`.
-
-        If it fails, the transaction has ended, and another call raises the same error.
-        """
-        self._portal.call(self._wrapped.commit, goes_on=True)
 
     def prepare(self, name: str, *, keep_lock: bool = False) -> bool:
         """Prepare the transaction for a two-phase commit, under this `name`.
@@ -86,15 +79,15 @@ class SyncDatabase(DatabaseBody[SyncTransaction], Blocking[Database]):
         If `sql` has several queries, you get the rows of the last one; `batch` returns each result.
         Queries directly before it with the same columns add their rows, with a FutureWarning.
         """
-        return self._portal.call(
-            lambda: self._wrapped.execute(sql, parameters, consistency=consistency),
+        return self._call(
+            lambda wrapped: wrapped.execute(sql, parameters, consistency=consistency),
             goes_on=may_write(sql),
         )
 
     def executemany(self, sql: str, rows: Iterable[Given]) -> Result:
         """Run a statement once for each set of parameters, atomically."""
         rows = collected(rows)
-        return self._portal.call(lambda: self._wrapped.executemany(sql, rows), goes_on=True)
+        return self._call(lambda wrapped: wrapped.executemany(sql, rows), goes_on=True)
 
     def batch(self, statements: Iterable[str | tuple[str, Given]]) -> list[Result]:
         """Run several statements as one transaction, with one request.
@@ -102,7 +95,7 @@ class SyncDatabase(DatabaseBody[SyncTransaction], Blocking[Database]):
         Pass a statement with parameters as a `(statement, parameters)` tuple.
         """
         statements = collected(statements)
-        return self._portal.call(lambda: self._wrapped.batch(statements), goes_on=True)
+        return self._call(lambda wrapped: wrapped.batch(statements), goes_on=True)
 
     def stream(
         self,

@@ -84,8 +84,8 @@ class SyncMap(MapBrackets[KeyT, Value], Blocking[Map[KeyT, Value]], Generic[KeyT
         consistency: MapConsistency | None = None,
     ) -> Version:
         """Write a key. It expires `ttl` seconds from now, or `max_idle` seconds after a read."""
-        return self._portal.call(
-            lambda: self._wrapped.put(
+        return self._call(
+            lambda wrapped: wrapped.put(
                 key, value, ttl=ttl, max_idle=max_idle, consistency=consistency
             ),
             goes_on=True,
@@ -93,8 +93,8 @@ class SyncMap(MapBrackets[KeyT, Value], Blocking[Map[KeyT, Value]], Generic[KeyT
 
     def delete(self, key: KeyT, *, consistency: MapConsistency | None = None) -> Version:
         """Delete a key, if it exists."""
-        return self._portal.call(
-            lambda: self._wrapped.delete(key, consistency=consistency), goes_on=True
+        return self._call(
+            lambda wrapped: wrapped.delete(key, consistency=consistency), goes_on=True
         )
 
     def pop(self, key: KeyT, *default: Default) -> Value | Default:

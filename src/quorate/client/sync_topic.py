@@ -50,8 +50,8 @@ class SyncTopic(TopicBody[Value], Blocking[Topic[Value]], Generic[Value]):
         compacted topic. Raises LimitExceeded for a message that is too large, DiskFull, Unavailable
         if it was not appended, and OutcomeUnknown if it may have been.
         """
-        return self._portal.call(
-            lambda: self._wrapped.send(
+        return self._call(
+            lambda wrapped: wrapped.send(
                 value, key=key, headers=headers, time=time, partition=partition
             ),
             goes_on=True,

@@ -7,21 +7,25 @@ import atexit
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from datetime import datetime
+from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
+from quorate.client.direct import DirectCalls, call_directly
 from quorate.client.portal import Portal, WholeOrError
 from quorate.errors import InvalidRequest, QuorateError
 from quorate.recipes.claim import DEFAULT_TTL_SECONDS
 from quorate.runtime.concurrency.tasks import shielded
 from quorate.runtime.interpreter.process_bound import not_picklable
-from quorate.streams.client import in_hand
+from quorate.streams.client import in_hand, values
+from quorate.streams.client.cluster_broker import ClusterBroker
 from quorate.streams.client.consumer import PAGE, Consumer, Subscription
 from quorate.streams.client.destination import GivenHeaders
+from quorate.streams.client.direct_send import plan_send
 from quorate.streams.client.message import Message
 from quorate.streams.client.positions import Start
 from quorate.streams.client.producer import Producer
-from quorate.streams.client.sender import Outgoing
+from quorate.streams.client.sender import Outgoing, Position
 from quorate.streams.client.topic import Compression, Topic
 from quorate.streams.client.values import Value
 
@@ -122,11 +126,31 @@ class SyncProducer(Generic[Value]):
             self._wrapped.add(self._queue.popleft())
 
 
-class TopicBody(Generic[Value]):
-    """Gives producers and iterators."""
+class _DirectTopic(Topic[Value]):
+    """The twin of a topic, whose `send` blocks: see `direct.py`."""
 
-    _portal: Portal
-    _wrapped: Topic[Value]
+    def __init__(self, portal: Portal, original: Topic[Value]) -> None:
+        self.destination = original.destination
+        self._portal = portal
+
+    async def _append(self, message: Outgoing) -> Position:
+        on_loop = partial(Topic._append, self, message)  # noqa: SLF001  of its base
+        if (call := plan_send(self.destination, message, on_loop)) is not None:
+            return call_directly(self._portal, call, goes_on=True)
+        return self._portal.call(on_loop, goes_on=True)
+
+
+class TopicBody(DirectCalls[Topic[Value]], Generic[Value]):
+    """Gives producers and iterators, and lets a caller send a message in its own thread."""
+
+    def _make_twin(self) -> Topic[Value] | None:
+        destination = self._wrapped.destination
+        broker, codec = destination.context.broker, destination.codec
+        # A user's codec need not be thread safe.
+        if type(broker) is not ClusterBroker or type(codec).__module__ != values.__name__:
+            return None
+        self._timeout = broker.timeout
+        return _DirectTopic(self._portal, self._wrapped)
 
     def producer(self, *, compression: Compression = "none") -> SyncProducer[Value]:
         """Return a producer for `with`, which sends many messages without waiting for each."""

@@ -49,6 +49,8 @@ class Service(ABC):
     """The types of clients' requests, each with its label in the metrics, or ""."""
     waiting_reads: ClassVar[Sequence[type]] = ()
     """Requests that wait for something to read. They are authorized again, and not timed."""
+    direct_requests: ClassVar[Sequence[type]] = ()
+    """Those that blocking callers send on direct lines. Each has exactly one, plain answer."""
     messages: ClassVar[Sequence[type]] = ()
     """The types of messages between nodes. Small ones take the control link, unless named below."""
     bulk_messages: ClassVar[Sequence[type]] = ()

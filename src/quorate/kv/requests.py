@@ -6,7 +6,7 @@ watch identifies it as long as it is open.
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
@@ -23,6 +23,9 @@ from quorate.store.types import (
     WatchBatch,
     WatchRequest,
 )
+
+TICKET_BYTES: Final = 16
+Ticket: TypeAlias = Annotated[bytes, msgspec.Meta(min_length=TICKET_BYTES, max_length=TICKET_BYTES)]
 
 
 class Write(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
@@ -200,6 +203,30 @@ class SetCopies(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=23):
     copies: int
 
 
+class OfferLine(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=24):
+    """Offer this connection as a direct line. The `ticket` is a secret of the client."""
+
+    id: int
+    ticket: Ticket
+
+
+class AttachLine(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=25):
+    """Make the connection that was offered with a ticket the direct line of this one."""
+
+    id: int
+    ticket: Ticket
+
+
+class Recall(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=26):
+    """Answer here the request that has the id `number` on the line, or run it if it is not in."""
+
+    id: int
+    ticket: Ticket
+    number: int
+    request: bytes
+    """The same request, encoded with this `id`."""
+
+
 class RecoverGroup(msgspec.Struct, array_like=True, frozen=True):
     """Replace a Raft group that has lost its majority by its best copy; without `force`, find that.
 
@@ -237,6 +264,9 @@ Request: TypeAlias = (
     | PlaceNode
     | AskHealth
     | SetCopies
+    | OfferLine
+    | AttachLine
+    | Recall
 )
 
 

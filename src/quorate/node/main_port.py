@@ -24,6 +24,7 @@ from quorate.runtime.transport.address import split_address
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.forwarding import Forwarder
 from quorate.runtime.transport.handshake import (
+    ATTACHES_LINES,
     PROTOCOL_VERSION,
     Answer,
     ConnectionLimits,
@@ -98,11 +99,12 @@ class MainPort:
         participation, is_peer = self._peers.participation, hello.role is Role.PEER
         # Before the login a client gets only the leader's address.
         sees_members = hello.role is not Role.CLIENT or self._authenticator.knows(connection)
+        features = ATTACHES_LINES if hello.role is Role.CLIENT else 0
         return Welcome(
             PROTOCOL_VERSION,
             identity.cluster_id,
             identity.node_id,
-            known_of(hello.node_id, raft, participation.relied_on) if is_peer else 0,
+            known_of(hello.node_id, raft, participation.relied_on) if is_peer else features,
             raft.commit_index,
             self._requests.leader_address,
             tuple(member.address for member in raft.configuration.members) if sees_members else (),

@@ -198,7 +198,7 @@ class PlainKeyClient(NodeKeyClient):
 
     def __init__(self, router: Router, ports: Ports) -> None:
         self.router = router
-        self._puts = PlainPuts(router, ports.clock)
+        self.puts = PlainPuts(router, ports.clock)
         self._gets = Batches[bytes, Found | None](asyncio.get_running_loop(), self._flush_gets)
 
     def get(self, encoded_key: bytes, level: MapConsistency | None) -> asyncio.Future[Found | None]:
@@ -207,7 +207,7 @@ class PlainKeyClient(NodeKeyClient):
 
     def put(self, write: Write, level: MapConsistency | None) -> asyncio.Future[Version]:
         """Write an encoded key; return its version."""
-        return self._puts.add(write, level_of(level))
+        return self.puts.add(write, level_of(level))
 
     async def compare_and_set(self, write: Write, expected: bytes | None, /) -> bool:
         """Raise InvalidRequest: somebody else may write between a read and a write."""

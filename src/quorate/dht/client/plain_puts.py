@@ -10,11 +10,13 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorate.dht.client.batches import BATCH_BYTES, Waiting, Write, answer_all, split_if_denied
 from quorate.dht.client.router import Router
 from quorate.dht.requests import KeysPut, MapResponse, PutKeys, PutTooLate, Version
+from quorate.engines.cluster.direct_call import DirectCall
+from quorate.engines.cluster.direct_line import OpenLine
 from quorate.errors import OutcomeUnknown, QuorateError
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.leaderless.messages import hybrid_time
@@ -43,6 +45,16 @@ class _NodeTime:
     def own_ms(self) -> int:
         return self._monotonic() // 1_000_000
 
+    def limit(self, sent_ms: int, above: int = 0) -> int:
+        """Return the greatest time that a request may get."""
+        by_clock = hybrid_time(sent_ms + self.offset_ms + MARGIN_MS)
+        return max(by_clock, self.highest + ROOM, above + ROOM)
+
+    def learn(self, answer: KeysPut, sent_ms: int) -> None:
+        if answer.arrived_ms:
+            self.offset_ms = answer.arrived_ms - sent_ms
+            self.highest = max(self.highest, max(answer.versions).time)
+
 
 class _Request:
     """Some writes, over all tries."""
@@ -63,10 +75,8 @@ class _Request:
         self._router.submit(self._make, self._answered, self.of.until, self._outbid)
 
     def _make(self, number: int) -> PutKeys:
-        time = self._time
-        self._sent_ms = time.own_ms()
-        by_clock = hybrid_time(self._sent_ms + time.offset_ms + MARGIN_MS)
-        self._upto = max(by_clock, time.highest + ROOM, self._above + ROOM)
+        self._sent_ms = self._time.own_ms()
+        self._upto = max(self._time.limit(self._sent_ms, self._above), self.of.direct_upto)
         return PutKeys(number, self.of.level, tuple(self.of.writes), 0, self._above, self._upto)
 
     def _outbid(self) -> None:
@@ -75,9 +85,7 @@ class _Request:
     def _answered(self, answer: MapResponse | QuorateError) -> None:
         time = self._time
         if isinstance(answer, KeysPut):
-            if answer.arrived_ms:
-                time.offset_ms = answer.arrived_ms - self._sent_ms
-                time.highest = max(time.highest, max(answer.versions).time)
+            time.learn(answer, self._sent_ms)
             self._done(self.of, answer.versions)
         elif isinstance(answer, PutTooLate):
             time.offset_ms = answer.now_ms - self._sent_ms
@@ -97,7 +105,7 @@ class _Request:
 class _Batch:
     """Writes that are sent together, and their callers."""
 
-    __slots__ = ("futures", "level", "size", "until", "writes")
+    __slots__ = ("direct_upto", "futures", "level", "size", "until", "writes")
 
     def __init__(self, level: MapConsistency, until: float) -> None:
         self.level = level
@@ -105,6 +113,8 @@ class _Batch:
         self.writes: list[Write] = []
         self.futures: Waiting[Version] = []
         self.size = 0
+        self.direct_upto = 0
+        """The greatest time of a try on a direct line, which a later try has to outbid."""
 
 
 class _Queued(NamedTuple):
@@ -141,6 +151,30 @@ class PlainPuts:
         else:
             queued = _Queued(write, level, future, self._router.deadline())
             self._queued.setdefault(key, deque()).append(queued)
+        return future
+
+    def is_writing(self, key: bytes) -> bool:
+        """Return whether a write of a key is under way. Any thread may ask."""
+        return key in self._writing
+
+    def direct(
+        self, line: OpenLine, write: Write, level: MapConsistency, epoch: int
+    ) -> DirectCall[Version]:
+        """Return the call by which another thread sends a write."""
+        sent_ms = self._time.own_ms()
+        request = PutKeys(line.next_id(), level, (write,), 0, 0, self._time.limit(sent_ms), epoch)
+        return _DirectPut(line, request, self, sent_ms)
+
+    def _resume(self, request: PutKeys) -> asyncio.Future[Version]:
+        """Send a direct write at once and alone. Writes of other threads have no order with it."""
+        (write,), batch = request.encoded_keys, _Batch(request.level, self._router.deadline())
+        future: asyncio.Future[Version] = self._loop.create_future()
+        batch.writes, batch.futures, batch.direct_upto = [write], [future], request.upto
+
+        def done(_: _Batch, outcome: Outcome) -> None:
+            answer_all(batch.futures, outcome)
+
+        _Request(self._router, self._time, batch, done).send()
         return future
 
     def _batch(self, level: MapConsistency, until: float) -> _Batch:
@@ -205,3 +239,21 @@ class PlainPuts:
                 self._loop.call_soon(self._send, self._open.pop((batch.level, until)))
         if not queue:
             del self._queued[key]
+
+
+class _DirectPut(DirectCall[Version]):
+    """One write that a blocking caller sends."""
+
+    def __init__(self, line: OpenLine, request: PutKeys, puts: PlainPuts, sent_ms: int) -> None:
+        super().__init__(line, request)
+        self._puts = puts
+        self._sent_ms = sent_ms
+
+    async def on_loop(self) -> Version:
+        """Return the version of the write."""
+        return await self._puts._resume(self.request)  # noqa: SLF001  of this module
+
+    def _accept(self, answer: Any) -> None:
+        if type(answer) is KeysPut:
+            self._puts._time.learn(answer, self._sent_ms)  # noqa: SLF001  of this module
+            self.result, self.is_accepted = answer.versions[0], True

@@ -114,8 +114,12 @@ class NodeRouter(Router):
         """Return the direct line to a key's first owner, if it is free. Any thread may call it."""
         if time.monotonic() >= self._routes_until:  # only `submit` asks for new routes
             return None
-        link = self._pool.link_to(self._routes.address_of(encoded_key))
-        return None if link is None else link.direct_line.take()
+        return self._pool.take_line(self._routes.address_of(encoded_key))
+
+    @property
+    def epoch(self) -> int:
+        """The epoch that a write has to name: see `DropFence`."""
+        return self._fence.epoch
 
     async def partitions(self) -> int:
         """Return the number of partitions."""

@@ -83,6 +83,7 @@ class Maps(Service):
         **dict.fromkeys((ScanKeys, FindKeys), "map_scan"),
     }
     waiting_reads = (AskChanges,)
+    direct_requests = (PutKeys,)
     messages = unordered_messages = MESSAGES
     bulk_messages = (Copied,)
 

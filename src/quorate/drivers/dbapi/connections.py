@@ -266,7 +266,7 @@ class Connection:
         was_open = link.connection.needs_end
         try:
             with translated():
-                link.call(lambda: link.connection.begin(isolation, at_once=at_once))
+                link.begin(isolation, at_once=at_once)
         except BaseException as error:
             # After an interruption, the caller does not know that it has a transaction to end.
             if not (was_open or isinstance(error, sqlite3.Error)):
@@ -473,11 +473,20 @@ class Connection:
 
     def _request(self, sql: str, *sets: Parameters) -> Rows:
         connection = self._check().connection
+        if len(sets) == 1:
+            return self._run(sql, sets[0])
         return self._call(lambda: connection.run(sql, sets))
+
+    def _run(self, sql: str, parameters: Parameters, *, streams: bool = False) -> Rows:
+        link = self._check()
+        if self._progress is not None:
+            return self._call(lambda: link.connection.run(sql, (parameters,), streams=streams))
+        with translated():
+            return link.run(sql, parameters, streams=streams)
 
     def _stream(self, sql: str, parameters: Parameters) -> Rows:
         connection = self._check().connection
-        result = self._call(lambda: connection.run(sql, (parameters,), streams=True))
+        result = self._run(sql, parameters, streams=True)
         rows: object = result.rows
         if not isinstance(rows, StreamedRows):
             return result

@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from quorate.client.async_client import AsyncClient, resolve_url
 from quorate.client.blocks import under_lock
+from quorate.client.direct import call_directly, may_call_directly
 from quorate.client.event_stream import TIMEOUT_SECONDS
 from quorate.client.portal import Portal
 from quorate.drivers.dbapi.urls import DatabaseUrl
@@ -19,10 +20,13 @@ from quorate.platforms.forks import free_in_child
 from quorate.platforms.processes import after_fork
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.client.connection import DatabaseConnection, Isolation
+from quorate.sql.client.direct_calls import SqlCall
+from quorate.sql.requests import Parameters, Rows
 from quorate.store.credentials import Credentials
 from quorate.store.port import Store
 
 Result = TypeVar("Result")
+Work = TypeVar("Work")
 
 
 class Link(Protocol):
@@ -35,6 +39,14 @@ class Link(Protocol):
 
     def call(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Call a function, wait for its coroutine, and return the result."""
+
+    def run(self, text: str, parameters: Parameters, *, streams: bool = False) -> Rows:
+        """Run a statement as `DatabaseConnection.run` does."""
+        return self.call(partial(self.connection.run, text, (parameters,), streams=streams))
+
+    def begin(self, isolation: Isolation, *, at_once: bool) -> None:
+        """Begin a transaction as `DatabaseConnection.begin` does."""
+        self.call(partial(self.connection.begin, isolation, at_once=at_once))
 
     def roll_back(self) -> None:
         """Roll the transaction back, if there is one, even if the caller is interrupted."""
@@ -127,7 +139,7 @@ def client_timeout(timeout: float | None) -> float:
 
 
 class ThreadLink(Link):
-    """Runs the async code of a connection in the thread of a client."""
+    """Runs the async code of a connection in the thread of a client, and direct calls here."""
 
     def __init__(
         self,
@@ -176,6 +188,38 @@ class ThreadLink(Link):
         self._failed_commit = None
         return self._noting(self._portal.call, lambda: self.connection.shield(function))
 
+    def run(self, text: str, parameters: Parameters, *, streams: bool = False) -> Rows:
+        """Run a statement as `DatabaseConnection.run` does."""
+        run = partial(self.connection.run, text, (parameters,), streams=streams)
+        if self._is_direct():
+            on_loop = partial(self.connection.shield, run)
+            if call := self.connection.direct.plan(text, parameters, on_loop):
+                return self._call_directly(call)
+        return self.call(run)
+
+    def begin(self, isolation: Isolation, *, at_once: bool) -> None:
+        """Begin a transaction as `DatabaseConnection.begin` does."""
+        direct = self.connection.direct
+        begin = partial(self.connection.begin, isolation, at_once=at_once)
+        self._failed_commit = None
+        if not self._is_direct():
+            self.call(begin)
+        elif isolation is not Isolation.IMMEDIATE or not at_once:
+            if not direct.begin_here(isolation):
+                self.call(begin)
+        elif call := direct.plan_begin(begin):
+            self._call_directly(call)
+        else:
+            self.call(begin)
+
+    def _is_direct(self) -> bool:
+        return may_call_directly(self._portal, self.connection.database.timeout)
+
+    def _call_directly(self, call: SqlCall[Rows]) -> Rows:
+        self._failed_commit = None
+        rows: Rows = self._noting(partial(call_directly, self._portal, goes_on=False), call)
+        return rows
+
     def commit(self) -> None:
         """Commit the transaction, if there is one. Else raise why an interrupted commit failed."""
 
@@ -188,12 +232,19 @@ class ThreadLink(Link):
 
         try:
             if self.connection.needs_end and self._failed_commit is None:
-                self.call(commit)
+                self._commit(commit)
             if self._failed_commit is not None:
                 raise self._failed_commit
         except QuorateError:
             self._failed_commit = None
             raise
+
+    def _commit(self, commit: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        direct, is_direct = self.connection.direct, self._is_direct()
+        if is_direct and (call := direct.plan_commit(partial(self.connection.shield, commit))):
+            self._call_directly(call)
+        elif not (is_direct and direct.end_here()):
+            self.call(commit)
 
     def begin_again(self) -> None:
         """Begin the transaction that a connection without `autocommit` always has."""
@@ -210,13 +261,9 @@ class ThreadLink(Link):
         self.interrupted = threading.get_ident()
         self._portal.finish_later(self.connection.roll_back)
 
-    def _noting(
-        self,
-        call: Callable[[Callable[[], Coroutine[Any, Any, Result]]], Result],
-        function: Callable[[], Coroutine[Any, Any, Result]],
-    ) -> Result:
+    def _noting(self, call: Callable[[Work], Result], work: Work) -> Result:
         try:
-            return call(function)
+            return call(work)
         except QuorateError:
             raise
         except BaseException:

@@ -1,7 +1,7 @@
 """A second connection beside a link, on which a blocking caller sends a request by itself.
 
-This saves the event loop, and waking two threads. The line only serves the usual case, in which the
-node answers. For everything else it is closed, and the caller asks the loop.
+This saves the event loop, and waking two threads. The line only serves the usual case: see
+`direct_call.py` for the others.
 
 Invariant: an exception of a signal handler, at any point, costs no more than the connection.
 """
@@ -9,6 +9,7 @@ Invariant: an exception of a signal handler, at any point, costs no more than th
 from __future__ import annotations
 
 import asyncio
+import secrets
 import socket
 import ssl
 import time
@@ -16,14 +17,16 @@ import traceback
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from quorate.engines.cluster.login import Login
 from quorate.errors import FrameInvalid, QuorateError, Unavailable
+from quorate.kv.commands import RefusalCode
 from quorate.kv.refusals import error_of
-from quorate.kv.requests import Failed, encode
+from quorate.kv.requests import TICKET_BYTES, Failed, OfferLine, encode
 from quorate.platforms import forks
 from quorate.platforms.sockets import readable_within
 from quorate.runtime.concurrency.lasting_threads import start_thread
@@ -34,13 +37,11 @@ from quorate.runtime.transport.dialer import Dialer
 from quorate.runtime.transport.handshake import MAGIC, Hello, Welcome, decode_answer, encode_hello
 from quorate.runtime.transport.tls import ReloadingContext, clear_tls_errors
 
-REQUEST: Final = 1
-"""The id of every request: a line has one at a time, and ends if that gets no answer."""
 REQUEST_BYTES_MAX: Final = 16 * 1024
 """An empty socket takes so much at once."""
 RECEIVE_BYTES: Final = 64 * 1024
 WAIT_SECONDS: Final = 0.1
-"""How long a caller waits for its answer, before it considers asking the loop."""
+"""How long a caller waits for its answer, before it asks the loop."""
 IDLE_SECONDS: Final = 30.0
 """After this time without a call, a firewall or the node may have forgotten a line."""
 PAUSE_SECONDS: Final = 5.0
@@ -48,17 +49,27 @@ PAUSE_SECONDS: Final = 5.0
 CALLS_BEFORE_OPENING: Final = 16
 """A short script needs no second connection."""
 
+UNAUTHENTICATED: Final = RefusalCode.UNAUTHENTICATED
+
 Decode = Callable[[bytes], Any]
+Attach = Callable[[bytes, Callable[[bool], None]], None]
+"""Sends a line's ticket on its link, and reports whether the node has taken it."""
 
 
 class DirectLine:
-    """The line beside one link. The link calls `follow` and `drop`; any thread may `take` it."""
+    """The line beside one link. The link calls `follow` and `drop`; any thread may `take` it.
 
-    def __init__(self, dialer: Dialer, decode: Decode, login: Login | None) -> None:
+    With `attach`, the node treats the line and its link as one client.
+    """
+
+    def __init__(
+        self, dialer: Dialer, decode: Decode, login: Login | None, attach: Attach | None = None
+    ) -> None:
         self._dialer = dialer
         self._decode = decode
         self._login = login
-        self._target: tuple[Path, Hello] | None = None
+        self._attach = attach
+        self._target: _Target | None = None
         self._idle: list[OpenLine] = []
         self._latest: Callable[[], OpenLine | None] = lambda: None
         self._calls = 0
@@ -67,21 +78,17 @@ class DirectLine:
     def follow(self, path: Path, hello: Hello) -> None:
         """Note that the link is connected to this node, and logged in."""
         self.drop()
-        self._target = path, hello
+        self._target = _Target(path, hello, asyncio.get_running_loop())
 
     def drop(self) -> None:
         """Close the line, because the link has left its node. A caller who has it closes it."""
         self._target = None
-        self.renew()
-
-    def renew(self) -> None:
-        """Close the line if nobody has it. Later calls open another."""
         with suppress(IndexError):
             while True:
-                self._idle.pop().close()
+                self._idle.pop().discard()
 
     def take(self) -> OpenLine | None:
-        """Return the line for one `ask`, or None if it is in use or not open."""
+        """Return the line until its `release`, or None if it is in use or not open."""
         try:
             line = self._idle.pop()
         except IndexError:
@@ -89,7 +96,7 @@ class DirectLine:
             return None
         if time.monotonic() < line.used_at + IDLE_SECONDS:
             return line
-        line.close()
+        line.discard()
         return None
 
     @property
@@ -102,7 +109,7 @@ class DirectLine:
         self._calls += 1
         if target is None or self._calls < CALLS_BEFORE_OPENING or self._exists():
             return
-        if target[0].is_forwarded or target[0].round_trip > WAIT_SECONDS:
+        if target.path.is_forwarded or target.path.round_trip > WAIT_SECONDS:
             return  # the way takes far longer than the event loop
         now = time.monotonic()
         if now >= self._opens_at and type(self._dialer.network) is RealNetwork:
@@ -110,28 +117,48 @@ class DirectLine:
             start_thread(lambda: self._open(target))
 
     def _exists(self) -> bool:
+        """Return whether a line is open or in use. A new one would end the recall of its call."""
         line = self._latest()
-        return line is not None and line.close.alive
+        return line is not None and not line.is_discarded
 
-    def _open(self, target: tuple[Path, Hello]) -> None:
-        def put_back(line: OpenLine) -> None:
-            self._idle.append(line)
-            if self._target is not target:
-                with suppress(ValueError):  # somebody else has taken it, and will get here too
-                    self._idle.remove(line)
-                    line.close()
-
-        # The link reports what is wrong with a node.
-        with suppress(QuorateError, OSError):
-            connected = _connect(self._dialer, target[0].address)
-            line = OpenLine(connected, self._dialer, self._decode, put_back)
+    def _open(self, target: _Target) -> None:
+        # The link reports what is wrong with a node. A RuntimeError says that the loop is closed.
+        with suppress(QuorateError, OSError, RuntimeError):
+            connected = _connect(self._dialer, target.path.address)
+            line = OpenLine(connected, self._dialer, self._decode, partial(self._put_back, target))
             try:
-                line.greet(*target, self._login)
+                line.greet(target.path, target.hello, self._login, offers=self._attach is not None)
+                target.loop.call_soon_threadsafe(self._install, target, line)
             except BaseException:
-                line.close()
+                line.discard()
                 raise
-            self._latest = weakref.ref(line)
-            put_back(line)
+
+    def _install(self, target: _Target, line: OpenLine) -> None:
+        if self._target is not target or self._exists():
+            line.discard()
+            return
+        self._latest = weakref.ref(line)
+        if self._attach is None:
+            line.release()
+        else:
+            self._attach(
+                line.ticket, lambda is_taken: line.release() if is_taken else line.discard()
+            )
+
+    def _put_back(self, target: _Target, line: OpenLine) -> None:
+        self._idle.append(line)
+        if self._target is not target:
+            with suppress(ValueError):  # somebody else has taken it, and will get here too
+                self._idle.remove(line)
+                line.discard()
+
+
+class _Target(NamedTuple):
+    """The node that a link is connected to, and the link's loop."""
+
+    path: Path
+    hello: Hello
+    loop: asyncio.AbstractEventLoop
 
 
 class OpenLine:
@@ -154,13 +181,35 @@ class OpenLine:
         # A line that an exception has taken from its caller is closed without a warning.
         self.close: weakref.finalize[[], OpenLine] = weakref.finalize(self, connected.close)
         self.close.atexit = False
+        self.is_discarded: bool = False
+        self.ticket: bytes = secrets.token_bytes(TICKET_BYTES)
+        self.address: str = ""
+        """That by which its pool knows the link."""
+        self._last_id = 0
         self.used_at: float = 0.0
         self.commit_index: int = 0
         """As of the handshake."""
         self.session = self.sequence = 0
         """For the writes of the store."""
 
-    def greet(self, path: Path, hello: Hello, login: Login | None) -> None:
+    def next_id(self) -> int:
+        """Return the id for the next request."""
+        self._last_id += 1
+        return self._last_id
+
+    def release(self) -> None:
+        """Let others use the line, or open another if it is closed."""
+        if self.close.alive:
+            self._put_back(self)
+        else:
+            self.is_discarded = True
+
+    def discard(self) -> None:
+        """Close a line that has no call."""
+        self.is_discarded = True
+        self.close()
+
+    def greet(self, path: Path, hello: Hello, login: Login | None, *, offers: bool) -> None:
         """Do the handshake and log in. Raises Unavailable, and the node's refusal."""
         seconds = self._greeting_seconds
         greeting = MAGIC + encode_frame(encode_hello(hello))
@@ -172,33 +221,36 @@ class OpenLine:
         self.commit_index = welcome.commit_index
 
         async def ask(make: Callable[[int], Any]) -> Any:
-            answer = self._exchange(encode_frame(encode(make(REQUEST))), self._answer_in, seconds)
+            request = encode_frame(encode(make(self.next_id())))
+            answer = self._exchange(request, self._answer_in, seconds)
             if answer is None:
                 raise Unavailable("the node did not answer in time")
             if isinstance(answer, Failed):
                 raise error_of(answer.refusal)
             return answer
 
-        if login is not None:
-            asyncio.run(login.log_in(ask, is_on_loop=False))
+        async def introduce() -> None:
+            if login is not None:
+                await login.log_in(ask, is_on_loop=False)
+            if offers:
+                await ask(partial(OfferLine, ticket=self.ticket))
 
-    def ask(
-        self, request: bytes, is_usual: Callable[[Any], bool], waits_on: Callable[[], bool] = bool
-    ) -> Any:
-        """Send an encoded request, and return the answer, or None if none came in time.
+        asyncio.run(introduce())
+
+    def ask(self, request: bytes, waits_on: Callable[[], bool] = bool) -> Any:
+        """Send an encoded request, and return the answer. If none comes, close, and return None.
 
         After each `WAIT_SECONDS` without one, `waits_on` says whether to wait longer.
-        This gives the line back if the answer `is_usual`, and closes it otherwise.
         """
-        is_kept = False
+        answer = None
         try:
             answer = self._exchange(encode_frame(request), self._answer_in, WAIT_SECONDS, waits_on)
-            is_kept = is_usual(answer)
             return answer
         finally:
-            if is_kept:
-                self._put_back(self)
-            else:
+            # The login of the line may have ended.
+            if answer is None or (
+                type(answer) is Failed and answer.refusal.code is UNAUTHENTICATED
+            ):
                 self.close()
 
     def _exchange(
@@ -246,7 +298,7 @@ class OpenLine:
                 answer = self._decode(frame)
             except msgspec.MsgspecError:
                 continue
-            if getattr(answer, "id", 0) == REQUEST:
+            if getattr(answer, "id", 0) == self._last_id:
                 return answer
         return None
 

@@ -20,14 +20,17 @@ from quorate.errors import (
     TransportError,
 )
 from quorate.kv.refusals import error_of
-from quorate.kv.requests import CloseWatch, Failed, Members, encode
+from quorate.kv.requests import AttachLine, CloseWatch, Done, Failed, Members, encode
 from quorate.runtime.concurrency.tasks import TaskScope, result_of
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer
-from quorate.runtime.transport.handshake import Hello
+from quorate.runtime.transport.handshake import ATTACHES_LINES, Hello
 
 RECEIPT: Final = encode(CloseWatch(0))
 """Nodes of all releases take it without a login, and don't answer. No watch has the id 0."""
+
+ON_LINE: Final = -1
+"""The id of a request that was sent on the direct line, and is not recalled yet."""
 
 Make: TypeAlias = Callable[[int], Any]
 """Makes a request from its id."""
@@ -43,7 +46,7 @@ class WithData(NamedTuple):
 
 
 class Attempt:
-    """One request to one node. `id` is 0 until it is sent."""
+    """One request to one node. `id` is 0 until it is sent, or `ON_LINE`."""
 
     __slots__ = ("id", "make", "on_answer", "received_bytes")
 
@@ -87,7 +90,10 @@ class NodeLink:
         self._queued: dict[Attempt, None] = {}
         self._waiting: dict[int, Attempt] = {}
         self._last = 0
-        self.direct_line: DirectLine = DirectLine(dialer, decode, login)
+        self.direct_line: DirectLine = DirectLine(dialer, decode, login, self._attach)
+        self._attaches_lines = False
+        self._ticket = b""
+        """That of the direct line which the node knows as a part of this connection."""
         self.versions: Mapping[str, int] = {}
         """Those of the node's services, as of the last connection."""
         self.progress: Progress = Progress(0.0)
@@ -124,6 +130,14 @@ class NodeLink:
         else:
             self._queued[attempt] = None
             self.log_in()
+
+    def submit_recall(self, attempt: Attempt, ticket: bytes) -> None:
+        """Send a `Recall`. If the connection has ended, so has the request on its line."""
+        attempt.id = ON_LINE
+        if ticket == self._ticket:
+            self._send(attempt)  # also during a login: in the queue it could outlast the connection
+        else:
+            attempt.on_answer(ConnectionLost(f"the connection to {self.address} was lost"))
 
     async def ask(self, make: Make) -> Any:
         """Return the answer to a request. Raises its refusal, Unavailable, and TransportError."""
@@ -176,7 +190,7 @@ class NodeLink:
                 await self._connect()
             if self._login is not None:
                 await self._login.log_in(partial(_answer_to, self._send))
-            if self._connection is not None and self.is_open:
+            if self._connection is not None and self.is_open and self._attaches_lines:
                 self.direct_line.follow(self._connection.path, self._hello)
         except QuorateError as error:
             failure = error
@@ -204,6 +218,7 @@ class NodeLink:
             self.on_down(self.address)
             raise
         self.is_silent, self.versions = False, welcome.services
+        self._attaches_lines = bool(welcome.features & ATTACHES_LINES)
         self.progress.note_connection(connection.path.round_trip)
         connection.on_large, connection.receipt = self._take, RECEIPT
         self._connection = connection
@@ -243,6 +258,11 @@ class NodeLink:
         self._waiting[number] = attempt
         silence.sent(number, len(head) + len(data))
 
+    def _attach(self, ticket: bytes, report: Callable[[bool], None]) -> None:
+        self._ticket = ticket
+        make = partial(AttachLine, ticket=ticket)
+        self._send(Attempt(make, lambda answer: report(type(answer) is Done)))
+
     def _leave(self) -> None:
         assert self._connection is not None
         self.is_silent = True
@@ -270,6 +290,7 @@ class NodeLink:
 
     def _on_lost(self, _: Connection, error: TransportError) -> None:
         self.direct_line.drop()
+        self._ticket = b""
         waiting = list(self._waiting.values())
         self._waiting.clear()
         if waiting:

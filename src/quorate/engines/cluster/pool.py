@@ -24,6 +24,8 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from quorate.engines.cluster.direct_call import DirectCall, resumed_call
+from quorate.engines.cluster.direct_line import OpenLine
 from quorate.engines.cluster.login import Login
 from quorate.engines.cluster.node_link import Attempt, Make, NodeLink, OnAnswer
 from quorate.engines.cluster.progress import Progress
@@ -37,7 +39,16 @@ from quorate.errors import (
 )
 from quorate.kv.commands import RefusalCode
 from quorate.kv.refusals import error_of
-from quorate.kv.requests import Challenge, Failed, GroupRecovered, Members, RingView, Status, Token
+from quorate.kv.requests import (
+    Challenge,
+    Done,
+    Failed,
+    GroupRecovered,
+    Members,
+    RingView,
+    Status,
+    Token,
+)
 from quorate.runtime.concurrency.tasks import TaskScope, resolve
 from quorate.runtime.interpreter.caching import cached_property
 from quorate.runtime.interpreter.process_bound import OwningProcess
@@ -220,6 +231,14 @@ class NodePool:
         """Return the link to a node, if one was ever needed."""
         return self._links.get(address)
 
+    def take_line(self, address: str) -> OpenLine | None:
+        """Return the direct line to a node, if it is open and free. Any thread may call it."""
+        link = self._links.get(address)
+        line = None if link is None else link.direct_line.take()
+        if line is not None:
+            line.address = address
+        return line
+
     def is_moving(self) -> bool:
         """Return whether a request or an answer is on a slow way, and has advanced a moment ago."""
         return self.progress.is_moving or any(link.is_receiving for link in self._links.values())
@@ -254,15 +273,23 @@ class NodePool:
         self._calls[call] = None
         if call.until < self._sweep_at:
             self._sweep_by(call.until)
-        self._send(call, call.route.next(self.nodes, call.tried))
+        if (resumed := resumed_call()) is None:
+            self._send(call, call.route.next(self.nodes, call.tried))
+        else:
+            resumed.note_recall()
+            self._send(call, resumed.line.address, resumed)
 
-    def _send(self, call: _Call, address: str) -> None:
+    def _send(self, call: _Call, address: str, resumed: DirectCall[Any] | None = None) -> None:
         call.tried[address] = None
         link = call.link = self._links.get(address) or self._new_link(address)
-        attempt = call.attempt = Attempt(call.make, partial(self._on_answer, call, link))
+        make = call.make if resumed is None else partial(resumed.recall, call.make)
+        attempt = call.attempt = Attempt(make, partial(self._on_answer, call, link))
         if call.is_patient:
             call.sent_at = self._loop.time()
-        link.submit(attempt)
+        if resumed is None:
+            link.submit(attempt)
+        else:
+            link.submit_recall(attempt, resumed.line.ticket)
 
     def _on_answer(self, call: _Call, link: NodeLink, answer: Any) -> None:
         attempt, call.attempt = call.attempt, None
@@ -442,7 +469,7 @@ class _Call:
 
 @cache
 def _decoder(answers: Any) -> Callable[[bytes | bytearray | memoryview], Any]:
-    common = Failed | Challenge | Token | Members | RingView | Status | GroupRecovered
+    common = Failed | Done | Challenge | Token | Members | RingView | Status | GroupRecovered
     return msgspec.msgpack.Decoder(answers | common).decode
 
 

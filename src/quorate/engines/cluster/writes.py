@@ -109,11 +109,10 @@ class Writer:
             self._loop.call_soon(self._flush)
         return future
 
-    def resend(self, envelope: Envelope, waited_ns: int = 0) -> asyncio.Future[Any]:
+    def resend(self, envelope: Envelope, waited_ns: int) -> asyncio.Future[Any]:
         """Send a write again that has waited on a direct line; the future gives its outcome."""
-        if not envelope.futures:
-            envelope.futures.append(self._loop.create_future())
-            self._send(envelope, self._clock.monotonic() - waited_ns, 1)
+        envelope.futures.append(self._loop.create_future())
+        self._send(envelope, self._clock.monotonic() - waited_ns, 1)
         return envelope.futures[0]
 
     def _flush(self) -> None:

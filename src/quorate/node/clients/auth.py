@@ -31,6 +31,7 @@ from quorate.kv.requests import (
     CloseWatch,
     LogIn,
     PlaceNode,
+    Recall,
     SaveSnapshot,
     SetCopies,
     ShowToken,
@@ -47,8 +48,8 @@ from quorate.runtime.transport.handshake import ANY_NODE_LOGIN, FOR_OTHERS, Hell
 from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS
 
 NONCE_BITS: Final = 128
-_OPEN: Final = (AskChallenge, LogIn, ShowToken, Vouch, AskAccounts, AskStatus, CloseWatch)
-"""Requests that need no login."""
+_OPEN: Final = (AskChallenge, LogIn, ShowToken, Vouch, AskAccounts, AskStatus, CloseWatch, Recall)
+"""Requests that need no login. The request in a `Recall` is admitted by itself."""
 _ROOT: Final = (ChangeMembers, TransferLeadership, SaveSnapshot, PlaceNode, SetCopies)
 """Requests that need the role root."""
 

@@ -18,6 +18,7 @@ import msgspec
 from quorate.errors import Compacted, InvalidRequest, LimitExceeded
 from quorate.hosting.proposals import refusal_for
 from quorate.hosting.service import Caller, Service
+from quorate.kv.accounts import Rights
 from quorate.kv.authorization import check_readable
 from quorate.kv.commands import (
     Command,
@@ -37,6 +38,7 @@ from quorate.kv.requests import (
     AskLeases,
     AskMembers,
     AskStatus,
+    AttachLine,
     CloseWatch,
     Done,
     Failed,
@@ -48,9 +50,11 @@ from quorate.kv.requests import (
     Members,
     MemberStatus,
     Metrics,
+    OfferLine,
     OpenWatch,
     ReadAll,
     ReadDone,
+    Recall,
     SaveSnapshot,
     ShowToken,
     SnapshotStart,
@@ -69,6 +73,7 @@ from quorate.node.clients.auth import AccountRequests
 from quorate.node.clients.auth import Answer as AccountAnswer
 from quorate.node.clients.changes import Change, change_of_cluster
 from quorate.node.clients.client_streams import BackupStreams, WatchStreams
+from quorate.node.clients.direct_lines import AttachedLine, DirectLines
 from quorate.node.clients.held_reads import QUEUED_BYTES, HeldReads
 from quorate.node.clients.request_metrics import RequestMetrics
 from quorate.node.clients.scan_queue import FREE_VISITS, JOBS_MAX, Job, ScanQueue
@@ -163,6 +168,7 @@ class ClientRequests:
         self._backups = BackupStreams()
         self._scans = ScanQueue()
         self._held = HeldReads()
+        self._lines = DirectLines()
         self._services: list[Service] = []
         self._seal = Seal(hub.machine)
         self.knows_seal: Callable[[], bool] = lambda: True
@@ -182,6 +188,9 @@ class ClientRequests:
             AskLeases: self._leases,
             AskStatus: self._report_status,
             AskGossip: self._at_once(gossip),
+            OfferLine: self._lines.offer,
+            AttachLine: self._lines.attach,
+            Recall: self._recall,
             **{kind: self._on_accounts(answer) for kind, answer in accounts.answers.items()},
         }
 
@@ -223,6 +232,10 @@ class ClientRequests:
         if self._refuses_growth() and service.adds_data(request):
             self._refuse(connection, request.id, FULL)
             return
+        line = self._lines.by_connection.get(connection)
+        if line is not None and type(request) in service.direct_requests:
+            self._serve_line(service, line, request, rights)
+            return
         answered = self._request_metrics.begin(type(request))
         reply: Reply = partial(self._reply, service, connection, answered)
         if type(request) in service.waiting_reads:
@@ -231,6 +244,23 @@ class ClientRequests:
             reply = self._recording(connection, change, reply)
         features = self._authenticator.features(connection)
         service.serve(request, Caller(connection, rights, reply, features))
+
+    def _serve_line(
+        self, service: Service, line: AttachedLine, request: Any, rights: Rights | None
+    ) -> None:
+        """Serve a request of a direct line as one of its link."""
+        if (asked := line.begin(request.id, self.send)) is None:
+            return
+        reply = partial(_timed, self._request_metrics.begin(type(request)), asked.reply)
+        features = self._authenticator.features(line.link)
+        try:
+            service.serve(request, Caller(line.link, rights, reply, features))
+        except CommandRefusedError as refused:
+            reply(Failed(request.id, refused.refusal, self.leader_address))
+
+    def _recall(self, connection: Connection, recall: Recall) -> None:
+        if self._lines.recall(connection, recall):
+            self.take(connection, recall.request, is_recalled=True)
 
     def _recording(self, connection: Connection, change: Change | None, reply: Reply) -> Reply:
         """Return a `reply` that first writes a change to the audit log, unless it was refused."""
@@ -281,6 +311,7 @@ class ClientRequests:
         if self._watch_streams.number(connection):  # it was not another node
             self._lost_received_bytes += connection.received_bytes
             self._lost_sent_bytes += connection.sent_bytes
+        self._lines.lost(connection)
         self._backups.end(connection)
         self._scans.forget((connection, Write))
         self._scans.forget((connection, ReadAll))
@@ -293,14 +324,22 @@ class ClientRequests:
             if not self.take(connection, frame):
                 return
 
-    def take(self, connection: Connection, frame: bytes | bytearray | memoryview) -> bool:
+    def take(
+        self,
+        connection: Connection,
+        frame: bytes | bytearray | memoryview,
+        *,
+        is_recalled: bool = False,
+    ) -> bool:
         """Handle one request, from any kind of buffer. Return False if the connection ends."""
         try:
             request = decode_request(frame)
         except (msgspec.MsgspecError, ValueError, RecursionError):
+            request = None
+        kind = type(request)
+        if request is None or (is_recalled and kind is Recall):
             connection.close("a request could not be decoded")
             return False
-        kind = type(request)
         self._received[kind] = self._received.get(kind, 0) + 1
         try:
             self._authenticator.admit(connection, request)
@@ -828,6 +867,11 @@ class ClientRequests:
 def _later(step: Callable[[], None]) -> Job:
     step()
     yield from ()
+
+
+def _timed(answered: Callable[[], None], reply: Reply, response: Any) -> None:
+    answered()
+    reply(response)
 
 
 def _both(first: Callable[[], None], second: Callable[[], None]) -> None:

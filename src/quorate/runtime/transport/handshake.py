@@ -31,6 +31,8 @@ ANY_NODE_LOGIN = 2
 FOR_MAPS = ANY_NODE_LOGIN
 RESENDS_IN_DOUBT = 4
 """A feature of clients: they send a write to a database again after OUTCOME_UNKNOWN."""
+ATTACHES_LINES = 32
+"""A feature of nodes, told to clients: they attach a direct line to a client's connection."""
 
 Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 

@@ -14,6 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.engines.cluster.direct_call import resumed_call
 from quorate.engines.cluster.pool import Retry
 from quorate.errors import OutcomeUnknown, QuorateError, StatementFailed, Unavailable
 from quorate.sql.client.database import Database, results_of
@@ -56,8 +57,8 @@ class Channel:
         self.is_copy_old = False
         """Whether the temporary objects may have changed since they were copied."""
         self._database = database
-        self._sender = database._sender  # noqa: SLF001  two classes, one idea
-        self._router = self._sender.router
+        self.sender = database._sender  # noqa: SLF001  two classes, one idea
+        self._router = self.sender.router
         self._copy: bytes | None = b""
         self._private = 0
         """The number of the private connection; 0 while the node has none."""
@@ -65,9 +66,17 @@ class Channel:
         """While a request is out that may commit: what asks the node to stop it."""
         self._notices: set[asyncio.Task[None]] = set()
 
+    @property
+    def is_plain(self) -> bool:
+        """Whether it has no private connection, and no request in the background."""
+        return not (self.has_temporary or self._private or self._notices)
+
     def new_number(self) -> int:
         """Return a number for a transaction or a private connection."""
-        return self._sender.randomness.bits(62) + 1
+        if (resumed := resumed_call()) is not None:
+            number: int = resumed.request.transaction
+            return number
+        return self.sender.randomness.bits(62) + 1
 
     async def run(self, statements: Sequence[Statement], *, is_query: bool) -> list[Rows]:
         """Run statements as a transaction of their own."""
@@ -222,7 +231,7 @@ class Channel:
 
     async def _session(self) -> Session:
         until = asyncio.get_running_loop().time() + self._database.timeout
-        return await self._sender.session(until, patient=True)
+        return await self.sender.session(until, patient=True)
 
     def _request(
         self,
@@ -251,7 +260,7 @@ class Channel:
         def make(number: int) -> RunStatements:
             nonlocal attempts
             attempts += 1
-            group = 0 if is_query else self._sender.group
+            group = 0 if is_query else self.sender.group
             if attempts == 1:
                 return replace(request, id=number, group=group)
             private = request.private
@@ -271,7 +280,7 @@ class Channel:
                     request.database, make, retry=Retry.READ, patient=True
                 )
             else:
-                answer = await self._sender.send(make, patient=True, in_doubt=request.is_retry)
+                answer = await self.sender.send(make, patient=True, in_doubt=request.is_retry)
             if self.spools and len(answer.results) > LARGE_BYTES:
                 return self._noted(spooled_results(answer.results))
             return self._noted([result.content for result in results_of(answer)])

@@ -23,6 +23,7 @@ from quorate.errors import (
 )
 from quorate.sql.client.channel import Channel
 from quorate.sql.client.connections.calls import Calls
+from quorate.sql.client.connections.direct_statements import DirectStatements
 from quorate.sql.client.connections.locked_writes import LockedWrites
 from quorate.sql.client.connections.pragma_runner import PragmaRunner
 from quorate.sql.client.connections.snapshot_reads import SnapshotReads
@@ -75,6 +76,7 @@ class DatabaseConnection:
         self._control = TransactionControl(state, reads, self._writes)
         self._statements = StatementRunner(state, reads, self._writes, self._control)
         self._pragmas = PragmaRunner(state, self._control, self._statements)
+        self.direct = DirectStatements(database, state, self._calls)
         self._pinging: asyncio.Task[None] | None = None
 
     @property
@@ -331,7 +333,7 @@ class DatabaseConnection:
 
     def stop(self) -> None:
         """Do the same, unless the statement may be committed: that one gets its true outcome."""
-        if not self._channel.stop_commit():
+        if not (self._calls.defer_until_recall(self.stop) or self._channel.stop_commit()):
             self.interrupt()
 
     async def _end_if_open(self, end: End) -> None:

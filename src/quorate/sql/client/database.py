@@ -551,9 +551,12 @@ class Database:
         return asyncio.get_running_loop().time() + self.timeout
 
     def _queue_ms(self, until: float) -> int | None:
-        """Return how long a write may wait for the lock, so that the node's refusal is in time."""
-        margin = self.timeout - self._statement_seconds
-        seconds = max(until - asyncio.get_running_loop().time() - margin, 0.0)
+        """Return how long a write may wait for the lock, so that the node's refusal is in time.
+
+        Without `until`, it has the whole timeout, and any thread may ask.
+        """
+        left = until - asyncio.get_running_loop().time() if until else self.timeout
+        seconds = max(left - (self.timeout - self._statement_seconds), 0.0)
         return int(seconds * 1000) if seconds < ENDLESS_SECONDS else None
 
     async def _ask_in_transaction(  # noqa: PLR0913  the fields of its request

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol, TypeAlias
 
+from quorate.engines.cluster.direct_line import OpenLine
 from quorate.engines.cluster.group_recovery import GroupRecovery, recover_group
 from quorate.engines.cluster.pool import LeaderOf, NodePool, OnDoubt, OneNode, Retry
 from quorate.engines.cluster.signs_of_life import show_life
@@ -114,6 +115,10 @@ class SqlRouter(Protocol):
     def is_moving(self) -> bool:
         """Return whether a request or its answer is on a slow way, and advances."""
         return False
+
+    def take_line(self, database: str) -> OpenLine | None:  # noqa: ARG002  a default
+        """Return the direct line to a database's node, if it is free. Any thread may call it."""
+        return None
 
     def show_life(self, address: str, make: Make) -> Callable[[], object]:  # noqa: ARG002  a default
         """Send one node a request again and again, until the result is called."""
@@ -238,6 +243,11 @@ class ClusterRouter(SqlRouter):
     def is_moving(self) -> bool:
         """Return whether that is so on any connection."""
         return self._pool.is_moving()
+
+    def take_line(self, database: str) -> OpenLine | None:
+        """Return the direct line to the node that has served the database last, if it is free."""
+        route = self._routes.get(database)
+        return None if route is None else self._pool.take_line(route.leader)
 
     def show_life(self, address: str, make: Make) -> Callable[[], object]:
         """Send one node a request again and again, until the result is called."""

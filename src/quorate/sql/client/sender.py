@@ -11,11 +11,15 @@ arrive, at any time. Two things make it harmless:
 from __future__ import annotations
 
 import asyncio
+import secrets
+import time
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
+from quorate.engines.cluster.direct_call import resumed_call
+from quorate.engines.cluster.direct_line import OpenLine
 from quorate.engines.cluster.pool import Retry
 from quorate.errors import (
     OutcomeUnknown,
@@ -62,8 +66,27 @@ class Sender:
         """Begin a new session with the next call, because the database is another one."""
         self._sessions.current = None
 
+    def take_line(self) -> tuple[OpenLine, tuple[int, int, int, int]] | None:
+        """Return the direct line, with the four numbers of its next request. For any thread.
+
+        The line has a session of its own, since only the loop can take numbers of the others.
+        """
+        sessions, current = self._sessions, self._sessions.current
+        if current is None or time.monotonic() > sessions.ends_at:
+            return None
+        if (line := self.router.take_line(self._database)) is None:
+            return None
+        ticket, began_with, session, last = sessions.direct
+        if ticket != line.ticket or began_with is not current:
+            session, last = secrets.randbits(62) + 1, 0
+        sessions.direct = line.ticket, current, session, last + 1
+        return line, (session, current.start_index, last + 1, last)
+
     async def session(self, until: float, *, patient: bool = False) -> Session:
         """Return the session for the next write. Raises as `SqlRouter.ask`."""
+        if (resumed := resumed_call()) is not None:
+            sent = resumed.request
+            return Session(sent.session, sent.birth - 1, sent.acked_upto)
         sessions, now = self._sessions, asyncio.get_running_loop().time()
         if sessions.current is None or now > sessions.ends_at:
             # Callers get the lock in the order of their deadlines, so none waits past its own.

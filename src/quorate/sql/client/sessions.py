@@ -18,15 +18,15 @@ KEPT_MAX: Final = 1_000
 class Session:
     """Numbers the writes of one client to one database, so that none happens twice.
 
-    `index` is a recent entry of the database's log.
+    `index` is a recent entry of the database's log. Its numbers up to `last` are used and answered.
     """
 
-    def __init__(self, session: int, index: int) -> None:
+    def __init__(self, session: int, index: int, last: int = 0) -> None:
         self.id = session
         self.start_index = index + 1
-        self.acked_upto = 0
+        self.acked_upto = last
         """The client needs no outcomes up to this number."""
-        self._last = 0
+        self._last = last
         self._acknowledged: set[int] = set()
 
     @property
@@ -61,6 +61,8 @@ class Sessions:
         self.group = 0
         """The database's group, as a node has last named it."""
         self.beginning = asyncio.Lock()
+        self.direct: tuple[bytes, Session | None, int, int] = b"", None, 0, 0
+        """A line's ticket, `current` at its first write, and its own session and last number."""
 
 
 _kept: Final[WeakKeyDictionary[SqlRouter, dict[str, Sessions]]] = WeakKeyDictionary()

@@ -119,6 +119,7 @@ class Databases(GroupService[DatabaseReplica]):
         ExportCopy,
         RecoverDatabase,
     )
+    direct_requests = (RunStatements, RunInTransaction)
     messages = (Vote,)
 
     def __init__(self, host: Host, groups: Groups) -> None:

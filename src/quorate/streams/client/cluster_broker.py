@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.engines.cluster.direct_line import OpenLine
 from quorate.engines.cluster.group_recovery import GroupRecovery, recover_group
 from quorate.engines.cluster.pool import AnyNode, LeaderOf, NodePool, Retry
 from quorate.errors import OutcomeUnknown
@@ -211,7 +212,16 @@ class ClusterBroker(Broker):
 
     async def new_producer(self) -> int:
         """Return an id without asking anybody."""
+        return self.producer_id()
+
+    def producer_id(self) -> int:
+        """Do the same in any thread."""
         return producer_id(self._clock, self._pool.randomness)
+
+    def take_line(self, shard: int) -> OpenLine | None:
+        """Return the direct line to a shard's leader, if it is free. Any thread may call it."""
+        route = self._shards.get(shard)
+        return None if route is None else self._pool.take_line(route.leader)
 
     async def close(self) -> None:
         """Close the connections."""

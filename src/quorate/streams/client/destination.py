@@ -83,6 +83,14 @@ class Destination:
         cached = self.context.topics.get(self.name)
         return cached is not None and self._now() - cached[0] <= REFRESH_SECONDS * SECOND
 
+    @property
+    def settled(self) -> TopicRecord | None:
+        """The topic, unless `for_message` has more to do than to return it. Any thread may ask."""
+        cached = self.context.topics.get(self.name)
+        if cached is None or not self._is_compared:
+            return None
+        return cached[1] if self._now() - cached[0] <= REFRESH_SECONDS / 2 * SECOND else None
+
     def known(self, *, however_old: bool = False) -> TopicRecord | None:
         """Return the topic as it was a moment ago, and keep that up to date. None after a pause."""
         cached = self.context.topics.get(self.name)

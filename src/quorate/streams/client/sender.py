@@ -92,6 +92,8 @@ class _Lane:
         self.epoch = self.sequence = 0
         self.doubted = 0
         """How many of the next messages are of a refused batch that the broker may yet have."""
+        self.to_fence = -1
+        """The producer of a direct call whose outcome is unknown. The lane goes on as that one."""
 
 
 class Sender:
@@ -104,6 +106,8 @@ class Sender:
         self.on_failure: Callable[[QuorateError], None] = lambda _: None
         self.progress: asyncio.Event = asyncio.Event()
         """Set whenever a request has ended."""
+        self.direct_producers: dict[int, tuple[int, int]] = {}
+        """By partition: the producer and next sequence of direct calls, while none uses them."""
         self._broker = broker
         self._scope = scope
         self._codec = codec
@@ -134,6 +138,28 @@ class Sender:
         batch.builder.add(key, value, headers, time)
         batch.counted += size
         self.pending_bytes += size
+
+    def partition_alone(self, message: Outgoing) -> int:
+        """Return the partition for a message that shares no batch. Any thread may ask."""
+        key, index, count = message[0], message[4], len(self.topic.shards)
+        if index is not None:
+            return index
+        if key is not None:
+            return partition_of(key, count)
+        self._sticky += 1
+        return self._sticky % count
+
+    def is_settled(self, index: int) -> bool:
+        """Return whether no earlier batch can still reach a partition. Any thread may ask."""
+        lane = self._lanes.get(index)
+        if lane is None:
+            return True
+        is_fencing = lane.to_fence >= 0 or (lane.epoch > 0 and not lane.sequence)
+        return not (is_fencing or lane.is_busy or lane.batches)
+
+    def fence_producer(self, index: int, producer: int) -> None:
+        """Keep the last message of a direct call from landing behind later ones."""
+        (self._lanes.get(index) or self._new_lane(index)).to_fence = producer
 
     def start_at(self, number: int) -> None:
         """Choose where messages without a key begin, so that short-lived programs spread them."""
@@ -234,8 +260,10 @@ class Sender:
         if self._producer < 0:
             self._producer = await self._broker.new_producer()
         sent = list(taken.values())
-        for lane, _ in sent:
-            if lane.producer < 0:
+        for lane, batch in sent:
+            if lane.to_fence >= 0 and not (lane.doubted or batch.is_in_doubt):
+                lane.producer, lane.epoch, lane.sequence, lane.to_fence = lane.to_fence, 1, 0, -1
+            elif lane.producer < 0:
                 lane.producer = self._producer
             elif lane.epoch > EPOCH_MAX:
                 lane.producer, lane.epoch = await self._broker.new_producer(), 0

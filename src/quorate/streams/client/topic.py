@@ -87,9 +87,10 @@ class Topic(Generic[Value]):
         compacted topic. Raises LimitExceeded for a message that is too large, DiskFull, Unavailable
         if it was not appended, and OutcomeUnknown if it may have been.
         """
-        return await _send(
-            self.destination, self.destination.encode(value, key, headers, time, partition)
-        )
+        return await self._append(self.destination.encode(value, key, headers, time, partition))
+
+    async def _append(self, message: Outgoing) -> Position:
+        return await _send(self.destination, message)
 
     def producer(self, *, compression: Compression = "none") -> Producer[Value]:
         """Return a producer for `async with`, which sends messages without waiting for each."""

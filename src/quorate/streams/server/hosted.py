@@ -82,6 +82,7 @@ class Streams(GroupService[ShardReplica]):
         RecoverShard: "",
     }
     waiting_reads = (Fetch, RecoverShard)
+    direct_requests = (Write,)
     messages = (AskRange, RangeSent, TopicDropped, SpaceLeft, Trimmed)
     bulk_messages = (RangeSent,)
 

@@ -12,6 +12,7 @@ from collections.abc import (
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, Final, TypeVar
 
+from quorate.engines.cluster.direct_call import DirectCall
 from quorate.errors import (
     StatementFailed,
 )
@@ -36,6 +37,16 @@ class Calls:
         self._running: asyncio.Task[Any] | None = None
         self._shielded: set[asyncio.Task[Any]] = set()
         """Calls that go on although their callers were cancelled."""
+        self.turns = 0
+        """Rises with each call, so that another thread sees whether its plan still holds."""
+        self.direct: DirectCall[Any] | None = None
+        """The call that another thread has sent on a direct line, until it has ended."""
+        self._unfinished = 0
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no call is under way. Any thread may ask."""
+        return not (self._unfinished or self._shielded or self.direct)
 
     async def shield(self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Await a call. In a transaction, it goes on if this is cancelled."""
@@ -64,13 +75,28 @@ class Calls:
     @asynccontextmanager
     async def exclusive(self) -> AsyncIterator[None]:
         """Wait for the other calls. Fetch the rest of a result that somebody may still read."""
-        async with self.mutex:
-            if self._state.unread is not None:
-                unread, self._state.unread = self._state.unread(), None
-                if unread is not None:
-                    with self.interruptible():
-                        await unread.spool()
-            yield
+        self._unfinished += 1
+        self.turns += 1
+        try:
+            if (direct := self.direct) is not None and not direct.is_current:
+                await direct.go_on()
+            async with self.mutex:
+                if self._state.unread is not None:
+                    unread, self._state.unread = self._state.unread(), None
+                    if unread is not None:
+                        with self.interruptible():
+                            await unread.spool()
+                yield
+        finally:
+            self._unfinished -= 1
+
+    def defer_until_recall(self, action: Callable[[], None]) -> bool:
+        """If another thread waits on the line, let the loop take over, and call `action` then."""
+        direct = self.direct
+        if direct is None or direct.is_recalled or direct.adopt() is None:
+            return False
+        direct.on_recall = action
+        return True
 
     @contextmanager
     def interruptible(self) -> Iterator[None]:
@@ -88,7 +114,7 @@ class Calls:
 
     def interrupt(self) -> None:
         """Let the call that runs now fail."""
-        if self._running is not None:
+        if not self.defer_until_recall(self.interrupt) and self._running is not None:
             self._running.cancel(INTERRUPTED)
 
     def _forget_shielded(self, task: asyncio.Task[Any]) -> None:
