@@ -202,8 +202,12 @@ DIRECT: Final = {
 """Methods that the caller's thread may do by itself: see `client/direct.py`."""
 THREAD_SAFE: Final = {"SyncMergingValues"}
 """Classes whose plain methods need not run on the loop."""
-ONLY_NAMING: Final = {"lock", "reentrant_lock", "read_lock", "write_lock", "semaphore", "counter"}
-"""The same for methods of the client, which make an object and touch nothing else."""
+ONLY_NAMING: Final = {
+    *(("ClientBase", each) for each in ("lock", "reentrant_lock", "read_lock", "write_lock")),
+    *(("ClientBase", each) for each in ("semaphore", "counter")),
+    ("SyncDatabase", "transaction"),
+}
+"""The same for methods that make an object and touch nothing else."""
 GO_ON: Final = {
     *("put", "delete", "delete_range", "commit", "rollback", "prepare", "add", "change", "set"),
     *("compare_and_set", "setdefault", "pop", "increment", "decrement", "send"),
@@ -421,7 +425,7 @@ def _body(method: Function, owner: str, decorators: set[str], returns: str) -> I
     elif returns == "None":
         yield f"        self._portal.{run}({work})"
     elif _wrap("made", returns) != "made":
-        is_safe = owner in THREAD_SAFE or (owner == "ClientBase" and method.name in ONLY_NAMING)
+        is_safe = owner in THREAD_SAFE or (owner, method.name) in ONLY_NAMING
         yield f"        made = {call if is_safe else f'self._portal.{run}({work})'}"
         yield f"        return {_wrap('made', returns)}"
     else:

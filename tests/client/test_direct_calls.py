@@ -11,7 +11,7 @@ import socket
 import ssl
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from random import Random
 
@@ -21,6 +21,7 @@ from tests.engines.certificates import certificate
 from tests.waiting import until
 
 import quorate
+import quorate.sql
 from quorate.cli.local_cluster import LocalCluster
 from quorate.cli.options import TLS_FILES
 from quorate.client import kv
@@ -108,6 +109,33 @@ def test_simple_calls_wake_no_other_thread(client: quorate.Client) -> None:
     assert not calls
 
 
+def test_neither_do_statements_messages_and_writes_of_maps(
+    cluster: LocalCluster, client: quorate.Client
+) -> None:
+    prices, topic, database = (
+        client.map("prices", values=int),
+        client.topic("t"),
+        client.database("d"),
+    )
+    database.execute("CREATE TABLE t(x)")
+
+    def use_a_transaction() -> None:
+        with database.transaction() as transaction:
+            transaction.execute("INSERT INTO t VALUES (1)")
+
+    def use_the_driver() -> None:
+        connection.execute("SELECT * FROM t LIMIT 1")
+        with connection:
+            connection.execute("INSERT INTO t VALUES (2)")
+            connection.execute("DELETE FROM t")
+
+    until_direct(lambda: (prices.put("tea", 3), prices.delete("tea")))
+    until_direct(lambda: topic.send(b"message"))
+    until_direct(lambda: (database.execute("DELETE FROM t"), use_a_transaction()))
+    with closing(quorate.sql.connect(f"{cluster.url}/d", timeout=60)) as connection:
+        until_direct(use_the_driver)
+
+
 def test_a_call_sleeps_once(client: quorate.Client) -> None:
     until_direct(lambda: client.kv.get("key"))
     before = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
@@ -128,6 +156,8 @@ WRONG_CALLS = {
     "no operation": lambda client: client.kv.commit(then=["put"]),
     "no key of a map": lambda client: client.map("m").get(1.5),
     "no level": lambda client: client.map("m").get("tea", consistency=99),
+    "no value of a map": lambda client: client.map("m").put("tea", object()),
+    "a huge ttl": lambda client: client.map("m").put("tea", b"", ttl=1e30),
 }
 
 

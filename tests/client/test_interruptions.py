@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import math
 import sqlite3
+import sys
 import threading
 import uuid
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, suppress
 from functools import cached_property, partial  # noqa: TID251  it does not fork
-from itertools import islice
+from itertools import count, islice, takewhile
 from typing import Any, Final
 
 import psutil
@@ -453,8 +455,8 @@ def a_read_file(world: World, interrupt: Interruption) -> None:
 
 def leaks_nothing(use: Callable[[], object], _: World, interrupt: Interruption) -> None:
     process = psutil.Process()
-    count = process.num_fds if hasattr(process, "num_fds") else process.num_handles
-    threads, descriptors = set(threading.enumerate()), count()
+    measure = process.num_fds if hasattr(process, "num_fds") else process.num_handles
+    threads, descriptors = set(threading.enumerate()), measure()
     with warnings.catch_warnings():
         # An object that is dropped before its `with` begins is garbage that was never closed.
         warnings.simplefilter("ignore", ResourceWarning)
@@ -465,7 +467,7 @@ def leaks_nothing(use: Callable[[], object], _: World, interrupt: Interruption) 
         for thread in set(threading.enumerate()) - threads:
             with suppress(RuntimeError):  # it is about to start
                 thread.join(PATIENCE_SECONDS)
-        until(lambda: set(threading.enumerate()) <= threads and count() <= descriptors)
+        until(lambda: set(threading.enumerate()) <= threads and measure() <= descriptors)
 
 
 def use_a_client() -> None:
@@ -560,17 +562,85 @@ def test_the_same_holds_on_a_cluster(name: str, cluster: LocalCluster) -> None:
         at_each_point(partial(SCENARIOS[name], World(client, cluster.url)), TimeLimit)
 
 
+def a_message(world: World, interrupt: Interruption) -> None:
+    topic = world.client.topic("sent")
+    before = topic.send(b"before").offset
+    interrupt(lambda: topic.send(b"interrupted"))
+    later = topic.send(b"later").offset
+    seen = [each.value for each in topic.consume(start=before, wait=False)]
+    assert seen == [b"before", *[b"interrupted"] * (later > before + 1), b"later"]
+
+
+def a_change_in_a_transaction(begins: bool, world: World, interrupt: Interruption) -> None:  # noqa: FBT001  for `partial`
+    with world.connect(isolation_level="IMMEDIATE") as connection:
+        if not begins:
+            connection.execute("INSERT INTO t VALUES (1)")
+        interrupt(lambda: connection.execute("INSERT INTO t VALUES (2)"))
+        seen = [x for (x,) in connection.execute("SELECT x FROM t")]
+        connection.commit()
+    assert world.rows() == seen
+    assert seen in ([[], [2]] if begins else [[1], [1, 2]])
+
+
+DIRECT: Final[dict[str, Scenario]] = {
+    **{name: SCENARIOS[name] for name in ("key", "map", "statement", "commit", "begin")},
+    **{name: SCENARIOS[name] for name in ("failing commit", "db.transaction")},
+    "message": a_message,
+    "first change": partial(a_change_in_a_transaction, True),
+    "later change": partial(a_change_in_a_transaction, False),
+}
+
+
 @pytest.mark.system
+@pytest.mark.parametrize("name", DIRECT)
 def test_the_same_holds_on_a_direct_line(
-    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+    name: str, cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(direct_line, "CALLS_BEFORE_OPENING", 0)
+    monkeypatch.setattr(direct_line, "PAUSE_SECONDS", 0.02)
     monkeypatch.setattr(direct_line, "WAIT_SECONDS", PATIENCE_SECONDS)
+    used: dict[direct_line.DirectLine, None] = {}
+    take, ask, asked = direct_line.DirectLine.take, direct_line.OpenLine.ask, []
+    monkeypatch.setattr(direct_line.DirectLine, "take", lambda e: used.setdefault(e) or take(e))
+    monkeypatch.setattr(direct_line.OpenLine, "ask", lambda *given: asked.append(1) or ask(*given))
 
-    def on_a_new_line(interrupt: Interruption) -> None:
-        with quorate.Client(cluster.url, timeout=PATIENCE_SECONDS) as client:
-            while not client._wrapped.store.direct_line._idle:
-                client.kv.get("key")
-            a_key(World(client, cluster.url), interrupt)
+    def are_open() -> bool:
+        closed = [each for each in used if each.target and not each._idle]
+        if any(each._exists() for each in closed):
+            gc.collect()  # the traceback of an interruption may have the line
+        for line in filter(None, map(take, closed)):
+            line.release()
+        return not closed
 
-    at_each_point(on_a_new_line, TimeLimit)
+    def try_point(number: int) -> bool:
+        """Return whether there is such a point. At times a call needs the loop, which has fewer."""
+        interrupt, was_direct = Interruption(number, TimeLimit), []
+
+        def on_open_lines(work: Callable[[], object]) -> bool:
+            until(are_open)
+            asked.clear()
+            try:
+                return interrupt(work)
+            finally:
+                was_direct.extend(asked)
+
+        def is_known() -> bool:
+            interrupt.__init__(number, TimeLimit)
+            for portal in (client._portal, kept._link._portal):
+                portal._interrupted_at = -math.inf  # it would keep the calls on the loop
+            try:
+                DIRECT[name](world, on_open_lines)
+            except BaseException as error:
+                error.add_note(f"interrupted {interrupt.place} (point {number})")
+                raise
+            return bool(interrupt.place or was_direct)
+
+        until(is_known)
+        interrupt.error = None
+        return bool(interrupt.place)
+
+    with quorate.Client(cluster.url, timeout=PATIENCE_SECONDS) as client:
+        world = World(client, cluster.url)
+        with world.connect() as kept:  # the connections share its client
+            assert not try_point(sys.maxsize)
+            assert len(list(takewhile(try_point, count()))) > 20

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import os
 import socket
 from contextlib import closing
 from datetime import UTC, datetime
@@ -160,6 +161,8 @@ class Native(Port):
         given["any_bytes"] = map_prefix(SECRET, PLAIN) if of_maps else SECRET.encode()
         given |= {"only": given["any_bytes"], "path": f"/{SECRET}", "session": 0}
         given |= {"names": [SECRET], "name": "1" if kind == "RecoverShard" else SECRET}
+        given |= {"ticket": os.urandom(16)}
+        given |= {"request": requests.encode(requests.AskStatus(1))} if kind == "Recall" else {}
         if kind in ("ExpireLeases", "CheckpointLeases"):
             del given["leases"]
         elif kind in ("RevokeLease", "GrantLease"):

@@ -225,7 +225,7 @@ class SyncDatabase(DatabaseBody[SyncTransaction], Blocking[Database]):
         It commits when the block ends, and rolls back if the block raises. Other writers are
         blocked while it is open, so keep it short.
         """
-        made = self._portal.run(self._wrapped.transaction)
+        made = self._wrapped.transaction()
         return SyncTransaction(self._portal, made)
 
     def commit_prepared(self, name: str) -> None:

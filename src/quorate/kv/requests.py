@@ -25,7 +25,7 @@ from quorate.store.types import (
 )
 
 TICKET_BYTES: Final = 16
-Ticket: TypeAlias = Annotated[bytes, msgspec.Meta(min_length=TICKET_BYTES, max_length=TICKET_BYTES)]
+Ticket: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=TICKET_BYTES)]
 
 
 class Write(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
