@@ -230,6 +230,15 @@ def test_a_slow_write_is_waited_for_and_keeps_its_large_result(
     assert done.results[1].value == bytes(2000)
 
 
+def test_a_line_outlasts_one_slow_answer_but_not_two(client: quorate.Client) -> None:
+    until_direct(lambda: client.kv.get("key"))
+    line = client._wrapped.store.direct_line._latest()
+    for is_open in (True, False):
+        with next_exchange(lambda _: None):
+            assert client.kv.get("key") is None
+        assert line.close.alive == is_open
+
+
 def test_a_line_that_was_idle_for_long_is_not_used(client: quorate.Client) -> None:
     until_direct(lambda: client.kv.get("key"))
     client._wrapped.store.direct_line._latest().used_at -= direct_line.IDLE_SECONDS

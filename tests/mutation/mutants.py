@@ -726,6 +726,24 @@ MUTANTS = (
         "        if len(chunk.holders) >= 0:\n",
     ),
     Mutant(
+        "a request on a direct line runs after its recall",
+        "node/clients/direct_lines.py",
+        "if self._has_ended or number <= self._number:",
+        "if self._has_ended:",
+    ),
+    Mutant(
+        "a recalled request runs again",
+        "node/clients/direct_lines.py",
+        "recall.number > self._number:",
+        "recall.number >= self._number:",
+    ),
+    Mutant(
+        "a commit overtakes another thread's statement on the direct line",
+        "sql/client/connections/calls.py",
+        "                await direct.go_on()\n",
+        "                pass\n",
+    ),
+    Mutant(
         "two clients create the same directory",
         FILES + "client/stage.py",
         "                for key in self._relied\n",

@@ -47,12 +47,14 @@ class ClusterTime:
     @property
     def now_ms(self) -> int:
         """The time by most of the clocks heard so far. Of two, the earlier."""
-        return min(medians(self._readings().values())[0], medians(self._fresh().values())[0])
+        readings = self._readings()
+        return min(medians(readings.values())[0], medians(self._fresh(readings).values())[0])
 
     @property
     def stamp_ms(self) -> int:
         """The time to write on new data, from which its age counts. Of two clocks, the later."""
-        return max(medians(self._readings().values())[1], medians(self._fresh().values())[1])
+        readings = self._readings()
+        return max(medians(readings.values())[1], medians(self._fresh(readings).values())[1])
 
     @property
     def passed_ms(self) -> int:
@@ -60,7 +62,7 @@ class ClusterTime:
 
         It is 0, so that nothing has expired, unless this node has just heard such a majority.
         """
-        readings, now = self._fresh(), self._monotonic_ms()
+        readings, now = self._fresh(self._readings()), self._monotonic_ms()
         if len(readings) > 1:
             # Another clock may have been corrected in the same moment, without word of it yet.
             for node, (begin, until) in self._before_step.items():
@@ -82,7 +84,7 @@ class ClusterTime:
 
     def ahead_ms(self) -> dict[int, int]:
         """Return how far each node's clock is ahead of `now_ms`. Negative means behind."""
-        readings = self._fresh()
+        readings = self._fresh(self._readings())
         now_ms = medians(readings.values())[0]
         return {node: reading - now_ms for node, reading in readings.items()}
 
@@ -108,11 +110,11 @@ class ClusterTime:
         self._own_begin = readings[self._node] - passed
         return readings
 
-    def _fresh(self) -> dict[int, int]:
+    def _fresh(self, readings: dict[int, int]) -> dict[int, int]:
         """Return the readings without those of the nodes that have fallen silent."""
         oldest = self._monotonic_ms() - FRESH_MS
-        readings = self._readings().items()
-        return {node: at for node, at in readings if self._told_at.get(node, oldest) >= oldest}
+        told_at = self._told_at
+        return {node: at for node, at in readings.items() if told_at.get(node, oldest) >= oldest}
 
     def _note_step(self, node: int, former: int | None, begin: int) -> None:
         if former is not None and begin > former + CLOCK_SKEW_MS:

@@ -186,6 +186,7 @@ class OpenLine:
         self.address: str = ""
         """That by which its pool knows the link."""
         self._last_id = 0
+        self._was_silent = False
         self.used_at: float = 0.0
         self.commit_index: int = 0
         """As of the handshake."""
@@ -238,19 +239,20 @@ class OpenLine:
         asyncio.run(introduce())
 
     def ask(self, request: bytes, waits_on: Callable[[], bool] = bool) -> Any:
-        """Send an encoded request, and return the answer. If none comes, close, and return None.
+        """Send an encoded request, and return the answer, or None if none comes in time.
 
-        After each `WAIT_SECONDS` without one, `waits_on` says whether to wait longer.
+        After each `WAIT_SECONDS` without one, `waits_on` says whether to wait longer. A slow
+        statement does not cost the line, but two in a row do: it may be broken.
         """
-        answer = None
+        is_usable = False
         try:
             answer = self._exchange(encode_frame(request), self._answer_in, WAIT_SECONDS, waits_on)
+            is_logged_out = type(answer) is Failed and answer.refusal.code is UNAUTHENTICATED
+            is_usable = not is_logged_out and (answer is not None or not self._was_silent)
+            self._was_silent = answer is None
             return answer
         finally:
-            # The login of the line may have ended.
-            if answer is None or (
-                type(answer) is Failed and answer.refusal.code is UNAUTHENTICATED
-            ):
+            if not is_usable:
                 self.close()
 
     def _exchange(
@@ -264,7 +266,7 @@ class OpenLine:
         until = now + seconds
         try:
             if self._socket.send(data) < len(data):
-                return None
+                raise EOFError  # noqa: TRY301  it is handled like the others
             while True:
                 if self._is_readable((until - now) * 1000):
                     frames = self._receive()
@@ -280,6 +282,7 @@ class OpenLine:
             if not _is_from_socket(error):
                 raise
             clear_tls_errors()
+        self.close()
         return None
 
     def _receive(self) -> list[bytes]:
