@@ -11,6 +11,7 @@ runs signal handlers only at calls and loops, so code without those decides whic
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final, Generic, TypeVar
@@ -24,7 +25,10 @@ from quorate.runtime.concurrency.tasks import ended
 
 Result = TypeVar("Result")
 
-_resumed: Final[ContextVar[DirectCall[Any] | None]] = ContextVar("resumed", default=None)
+_resumed: Final[ContextVar[Callable[[], DirectCall[Any] | None]]] = ContextVar(
+    "resumed", default=lambda: None
+)
+"""A weak reference, since timers and connections that a call starts keep its context."""
 
 
 class DirectCall(Generic[Result]):
@@ -88,7 +92,7 @@ class DirectCall(Generic[Result]):
     @property
     def is_current(self) -> bool:
         """Whether the current task is at work on this call."""
-        return _resumed.get() is self
+        return _resumed.get()() is self
 
     def adopt(self) -> asyncio.Task[Result] | None:
         """Return the task that ends the call on the loop; None if the caller has its answer."""
@@ -129,7 +133,7 @@ class DirectCall(Generic[Result]):
 
     async def _resume(self) -> Result:
         if self.may_be_sent:
-            _resumed.set(self)
+            _resumed.set(weakref.ref(self))
         try:
             return await self.on_loop()
         except QuorateError as error:
@@ -165,5 +169,5 @@ def _encoded(request: Any) -> bytes:
 
 def resumed_call() -> DirectCall[Any] | None:
     """Return the direct call that the current task ends, until its request has been recalled."""
-    call = _resumed.get()
+    call = _resumed.get()()
     return None if call is None or call.is_recalled else call
