@@ -19,6 +19,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -27,7 +28,7 @@ import grpc.aio
 import psutil
 import uvloop
 
-from benchmarks import report
+from benchmarks import report, warm_up
 from quorate.gateways.grpc.methods import Call, UnaryMethod
 from quorate.gateways.grpc.server import GrpcServer
 
@@ -51,10 +52,15 @@ def main() -> int:
     if options.serve:
         SERVERS[options.serve]()
         return 0
+    if options.quick:
+        warm_up.make_quick()
     rounds, seconds = (1, 0.5) if options.quick else (options.rounds, 1.0)
     samples = measure(rounds, seconds)
     shown = metrics(h2load=shutil.which("h2load") is not None)
-    method = "An echo of 256 bytes: the gateway's server compared with grpcio's two servers."
+    method = (
+        "An echo of 256 bytes: the gateway's server compared with grpcio's two servers. "
+        f"{warm_up.METHOD}"
+    )
     return report.publish([report.table("gRPC server", method, samples, shown)], options.output)
 
 
@@ -82,6 +88,8 @@ def measure(rounds: int, seconds: float) -> report.Samples:
         body = Path(directory) / "body"
         body.write_bytes(b"\0" + len(MESSAGE).to_bytes(4, "big") + MESSAGE)
         children = [(name, stack.enter_context(started(name))) for name in SERVERS]
+        for name, child in children:
+            warm_up.run_blocking(name, partial(one_pass, child))
         for turn in range(rounds):
             order = children[turn % len(children) :] + children[: turn % len(children)]
             for number in IN_FLIGHT:
@@ -126,9 +134,15 @@ def started(name: str) -> Iterator[Child]:
             process.terminate()
 
 
+def one_pass(child: Child) -> list[float]:
+    """Return the rates of a short load at each depth."""
+    done = (asyncio.run(call_for(child.port, each, warm_up.ROW_SECONDS)) for each in IN_FLIGHT)
+    return [calls / seconds for calls, seconds in done]
+
+
 def drive(child: Child, number: int, seconds: float, body: Path) -> dict[str, Load]:
     """Load a server with so many calls at a time, by every client that is there."""
-    asyncio.run(call_for(child.port, number, min(seconds, 0.3)))  # warms it up
+    warm_up.until_idle_blocking()
     loads = {"grpcio": weigh(child, lambda: asyncio.run(call_for(child.port, number, seconds)))}
     if shutil.which("h2load") is not None:
         loads["h2load"] = weigh(child, lambda: h2load(child.port, number, seconds, body))

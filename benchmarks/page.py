@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from benchmarks import tail
 from benchmarks.machine import STOLEN_MAX
 from benchmarks.report import Table, cell, markdown
 
@@ -45,6 +46,12 @@ HEADLINE_ROWS: Final = (
         "get, 1 in flight",
         "cassandra",
         "map: quorum gets/s, one at a time, native clients",
+    ),
+    (
+        "maps.equals",
+        "put, 1 in flight",
+        "cassandra",
+        "map: quorum puts/s, one at a time, native clients",
     ),
     ("maps", "get QUORUM, 1 in flight", "redis always", "map: gets/s, one at a time"),
     ("blocking", "SQL read", "postgresql", "database: reads/s, one blocking call at a time"),
@@ -102,6 +109,8 @@ PEER_NAMES: Final = {
     "Kafka, synced": "Kafka, syncing as we do",
     "Kafka as shipped": "Kafka",
 }
+P99: Final = "… their 99th percentile, with our checkpoints (ms)"
+"""The README's label for the row that follows a headline row, if its table has one."""
 LOWER_IS_BETTER: Final = ("(s)", "(ms)")
 
 
@@ -147,12 +156,15 @@ def readme(results: Results) -> str:
     lines = ["| | Quorate | baseline | baseline system | |", "|---|---:|---:|---|---|"]
     for benchmark, name, peer, label in HEADLINE_ROWS:
         rows = results[benchmark].tables[0].rows if benchmark in results else ()
-        values = next((row.values for row in rows if row.label == name), {})
-        ours, theirs = values.get("quorate"), values.get(peer)
-        if isinstance(ours, float) and isinstance(theirs, float):
-            is_behind = ours > theirs if label.endswith(LOWER_IS_BETTER) else ours < theirs
-            shown = (label, cell(ours), cell(theirs), PEER_NAMES.get(peer, peer))
-            lines.append(f"| {' | '.join(shown)} | {'**behind**' if is_behind else ''} |")
+        for row_label, shown_label in ((name, label), (tail.p99_of(name), P99)):
+            values = next((row.values for row in rows if row.label == row_label), {})
+            ours, theirs = values.get("quorate"), values.get(peer)
+            if isinstance(ours, float) and isinstance(theirs, float):
+                is_behind = (
+                    ours > theirs if shown_label.endswith(LOWER_IS_BETTER) else ours < theirs
+                )
+                shown = (shown_label, cell(ours), cell(theirs), PEER_NAMES.get(peer, peer))
+                lines.append(f"| {' | '.join(shown)} | {'**behind**' if is_behind else ''} |")
     machines = {results[name].machine for name, *_ in HEADLINE_ROWS if name in results}
     machine = min(machines) if len(machines) == 1 else "not the same one for every row"
     how = (

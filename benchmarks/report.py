@@ -64,6 +64,12 @@ def table(title: str, method: str, samples: Samples, metrics: Iterable[Metric]) 
     return Table(title, method, list(samples), [row(metric, samples) for metric in metrics])
 
 
+def merge(samples: Samples, more: Samples) -> None:
+    """Add the metrics of `more` to `samples`."""
+    for peer, values in more.items():
+        samples.setdefault(peer, {}).update(values)
+
+
 def row(metric: Metric, samples: Samples) -> Row:
     """Return the row of one metric."""
     medians = {

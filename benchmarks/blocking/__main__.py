@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 import quorate
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.blocking import costs
 from benchmarks.blocking.clients import ASYNC, CLIENTS, KEYS, VALUE, calls_of
 from benchmarks.blocking.rates import measure, of_many
@@ -27,7 +27,7 @@ METHOD: Final = (
     "Sequential calls per second. Every system has three nodes, and acknowledges a write once "
     "two have it. The clients are `Client` and our PEP 249 driver, psycopg, PyMySQL, kazoo and "
     "redis-py. Redis does not wait for the replica's sync, and reads without asking a majority. "
-    "`AsyncClient` is shown, but not compared."
+    f"`AsyncClient` is shown, but not compared. {warm_up.METHOD}"
 )
 
 
@@ -45,6 +45,7 @@ def main() -> int:
     ):
         samples = measure(addresses, options.rounds, options.seconds)
         calls = calls_of(report.OURS, addresses[report.OURS])
+        warm_up.until_idle_blocking()
         tables = [table(samples, list(calls)), costs.table(calls, nodes)]
     return report.publish(tables, options.output)
 

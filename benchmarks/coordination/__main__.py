@@ -3,25 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import signal
 import sys
 import tempfile
 from contextlib import AsyncExitStack
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import uvloop
 
-from benchmarks import report
+from benchmarks import report, tail, warm_up
 from benchmarks.coordination import workloads
-from benchmarks.coordination.metrics import METRICS
+from benchmarks.coordination.drivers import KEYS
+from benchmarks.coordination.metrics import METRICS, PUTS
 from benchmarks.coordination.peers import PEERS, Peer
 
 WORKLOAD_SECONDS = 60.0
-WARM_UP_SECONDS = 1.0
 METHOD = (
     "Three nodes each, used from Python. Memory is the resident size after the puts, without the "
-    "kernel's page cache."
+    f"kernel's page cache. {warm_up.METHOD} {tail.METHOD}"
 )
 
 
@@ -34,6 +37,8 @@ def main() -> int:
     parser.add_argument("--peers", default="quorate,etcd,zookeeper")
     options = parser.parse_args()
     logging.disable(logging.CRITICAL)
+    if options.quick:
+        warm_up.make_quick()
     rounds, seconds = (1, 0.7) if options.quick else (options.rounds, 2.0)
     names = options.peers.split(",")
     with tempfile.TemporaryDirectory(
@@ -60,14 +65,31 @@ async def measure(directory: Path, names: list[str], rounds: int, seconds: float
             samples[name] = {}
             benches.append(await _start(peer, seconds, stack))
         for bench in benches:
-            # The first numbers would otherwise be those of cold caches and a starting JVM.
-            await bench.driver.flood("put", 64, WARM_UP_SECONDS)
+            await warm_up.run(bench.peer.name, partial(_one_pass, bench))
         for number in range(rounds):
             for workload in workloads.WORKLOADS:
                 turn = number % len(benches)
                 for bench in benches[turn:] + benches[:turn]:
                     await _measure_one(workload, bench, samples[bench.peer.name])
+        puts = {bench.peer.name: _puts(bench) for bench in benches}
+        ours = directory / report.OURS
+        report.merge(samples, await tail.measure(PUTS, puts, 256, ours, tail.STORE))
+        # Last, since a server that was killed comes back cold.
+        for _, bench in itertools.product(range(rounds), benches):
+            await _measure_one(workloads.failover, bench, samples[bench.peer.name])
     return samples
+
+
+async def _one_pass(bench: workloads.Bench) -> list[float]:
+    short = replace(bench, seconds=warm_up.ROW_SECONDS)
+    floods = [await bench.driver.flood(each, 64, short.seconds) for each in ("put", "get")]
+    locks = await workloads.lock_pair(short)
+    return [*(count / seconds for count, seconds in floods), locks["lock_pairs_64"]]
+
+
+def _puts(bench: workloads.Bench) -> tail.Call:
+    keys = itertools.cycle(range(KEYS))
+    return lambda: bench.driver.put(next(keys))
 
 
 async def _start(peer: Peer, seconds: float, stack: AsyncExitStack) -> workloads.Bench:
@@ -90,6 +112,7 @@ async def _measure_one(
     workload: workloads.Workload, bench: workloads.Bench, into: dict[str, list[float]]
 ) -> None:
     """Run one workload; one that fails leaves no number, and says so."""
+    await warm_up.until_idle()
     try:
         async with asyncio.timeout(WORKLOAD_SECONDS):
             numbers = await workload(bench)

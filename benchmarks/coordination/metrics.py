@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from typing import Final
 
+from benchmarks import tail
 from benchmarks.report import Metric
 
+PUTS: Final = "puts/s, 256 in flight"
 METRICS: Final = (
     Metric("put_ms", "put, one at a time (ms)", higher=False, limit=0.45),
     Metric("puts_64", "puts/s, 64 in flight", higher=True, floor=5),
-    Metric("puts_256", "puts/s, 256 in flight", higher=True, floor=12),
+    Metric("puts_256", PUTS, higher=True, floor=12),
+    *tail.metrics(PUTS),
     Metric("puts_1024", "puts/s, 1024 in flight", higher=True),
     Metric("puts_64_connections", "puts/s, 64 connections", higher=True, floor=2),
     Metric("gets_64", "gets/s, 64 in flight", higher=True, floor=5),

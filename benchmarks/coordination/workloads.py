@@ -219,7 +219,6 @@ WORKLOADS: Final[tuple[Workload, ...]] = (
     lock_pair,
     handover,
     watch_fanout,
-    failover,
 )
 
 

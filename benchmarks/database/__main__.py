@@ -9,6 +9,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -16,13 +17,14 @@ from typing import Final, NamedTuple
 
 import uvloop
 
-from benchmarks import report
+from benchmarks import report, tail, warm_up
 from benchmarks.database.peers import ACCOUNTS, LOST, NAME, Peer, available
 
 ROWS: Final = 100_000
 BATCH: Final = 1_000
 CREATED: Final = 11
 LOAD_GOAL: Final = 1
+INSERTS: Final = "insert, 64 in flight"
 
 
 class Line(NamedTuple):
@@ -50,7 +52,7 @@ METHOD: Final = (
     "Operations per second from one Python process. Quorate, Galera and rqlite have three nodes; "
     "all sync their writes. `sqlite` is one local file, which is not compared. A transfer takes "
     "five requests. `transfer_at_once` takes one, and for that row the other systems show the "
-    "faster of the two methods."
+    f"faster of the two methods. {warm_up.METHOD} {tail.METHOD}"
 )
 FLOOR: Final = "sqlite"
 """It keeps no copies, so that it is shown but not compared."""
@@ -69,14 +71,15 @@ def main() -> int:
         peers = available(Path(directory))
         if options.only:
             peers = [peer for peer in peers if peer.name in options.only]
-        rates, once = uvloop.run(measure(peers, options.rounds, options.seconds))
-    return report.publish([table([peer.name for peer in peers], rates, once)], options.output)
+        ours = Path(directory, report.OURS)
+        found = uvloop.run(measure(peers, options.rounds, options.seconds, ours))
+    return report.publish([table([peer.name for peer in peers], *found)], options.output)
 
 
 async def measure(
-    peers: list[Peer], rounds: int, seconds: float
-) -> tuple[Rates, dict[tuple[str, str], float]]:
-    """Start all, measure them in turn, and end them."""
+    peers: list[Peer], rounds: int, seconds: float, ours: Path
+) -> tuple[Rates, dict[tuple[str, str], float], report.Samples]:
+    """Start all, measure them in turn, and end them. `ours` is the directory of our cluster."""
     samples: dict[tuple[str, str, int], list[float]] = {}
     once: dict[tuple[str, str], float] = {}
     keys = itertools.count()
@@ -85,13 +88,19 @@ async def measure(
         for peer in peers:
             opened.append(peer)
             await peer.open()
+            await warm_up.run(peer.name, partial(_one_pass, peer, keys))
         for number in range(rounds):
             turn = number % len(peers)
             for peer in peers[turn:] + peers[:turn]:
                 for operation, in_flight in _measured(peer):
+                    await warm_up.until_idle()
                     rate = await _rate(peer, operation, in_flight, seconds, keys)
                     samples.setdefault((peer.name, operation, in_flight), []).append(rate)
+        # SQLite's calls never let the event loop run.
+        inserts = {x.name: partial(_insert, x, keys) for x in peers if x.name != FLOOR}
+        tails = await tail.measure(INSERTS, inserts, 64, ours, tail.DATABASES)
         for peer in peers:
+            await warm_up.until_idle()
             once[peer.name, "load"] = await _load(peer)
             if "create" in peer.operations:
                 once[peer.name, "create"] = await _create(peer)
@@ -100,7 +109,16 @@ async def measure(
     finally:
         for peer in opened:
             await peer.close()
-    return {place: median(found) for place, found in samples.items()}, once
+    return {place: median(found) for place, found in samples.items()}, once, tails
+
+
+async def _one_pass(peer: Peer, keys: itertools.count[int]) -> list[float]:
+    operations = dict.fromkeys(operation for operation, _ in _measured(peer))
+    return [await _rate(peer, each, 64, warm_up.ROW_SECONDS, keys) for each in operations]
+
+
+async def _insert(peer: Peer, keys: itertools.count[int]) -> None:
+    await peer.insert(next(keys))
 
 
 def _measured(peer: Peer) -> list[tuple[str, int]]:
@@ -165,7 +183,9 @@ async def _fail_over(peer: Peer, keys: itertools.count[int]) -> float:
             return time.perf_counter() - begin
 
 
-def table(peers: list[str], rates: Rates, once: dict[tuple[str, str], float]) -> report.Table:
+def table(
+    peers: list[str], rates: Rates, once: dict[tuple[str, str], float], tails: report.Samples
+) -> report.Table:
     """Return the table of the measurements."""
     against = tuple(name for name in peers if name != FLOOR)
     samples: report.Samples = {name: {} for name in peers}
@@ -177,6 +197,8 @@ def table(peers: list[str], rates: Rates, once: dict[tuple[str, str], float]) ->
             same = (line.operation,) if name == report.OURS else line.theirs
             places = [(name, operation, line.in_flight) for operation in same]
             found[label] = sorted(rates[place] for place in places if place in rates)[-1:]
+    metrics += tail.metrics(INSERTS, against)
+    report.merge(samples, tails)
     for what, label in (
         ("load", f"load {ROWS:,} rows, {BATCH:,} at a time (s)"),
         ("create", "create a database with a table (s)"),

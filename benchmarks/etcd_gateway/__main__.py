@@ -18,15 +18,15 @@ from typing import Final
 
 import uvloop
 
-from benchmarks import report
-from benchmarks.etcd_gateway.metrics import metrics
+from benchmarks import report, tail, warm_up
+from benchmarks.etcd_gateway.metrics import PUTS, metrics
 from benchmarks.etcd_gateway.peers import PEERS
-from benchmarks.etcd_gateway.workloads import Bench, client_of, prepare, workloads
+from benchmarks.etcd_gateway.workloads import Bench, client_of, prepare, puts_of, workloads
 
 METHOD: Final = (
     "The same calls on three Quorate nodes and on three members of etcd 3.5. They come from aetcd, "
     "a Python client that takes most of the time in some rows, and from h2load, a load generator "
-    "in C. CPU time is the sum of all three nodes."
+    f"in C. CPU time is the sum of all three nodes. {warm_up.METHOD} {tail.METHOD}"
 )
 TURN_SECONDS: Final = 0.5
 """Short, so that a machine whose speed drifts is as fast for the one as for the other."""
@@ -39,6 +39,8 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="one short round")
     options = parser.parse_args()
     logging.disable(logging.CRITICAL)
+    if options.quick:
+        warm_up.make_quick()
     rounds = 1 if options.quick else options.rounds
     native = shutil.which("h2load") is not None
     with tempfile.TemporaryDirectory(prefix="gateway-", ignore_cleanup_errors=True) as directory:
@@ -69,8 +71,12 @@ async def measure(directory: Path, rounds: int, *, native: bool) -> report.Sampl
             turn = number % len(benches)
             for load in workloads(native=native):
                 for bench in benches[turn:] + benches[:turn]:
+                    await warm_up.until_idle()
                     for name, value in (await load(bench)).items():
                         samples[bench.peer.name].setdefault(name, []).append(value)
+        puts = {bench.peer.name: puts_of(bench) for bench in benches}
+        ours = directory / report.OURS
+        report.merge(samples, await tail.measure(PUTS, puts, 256, ours, tail.STORE))
     return samples
 
 

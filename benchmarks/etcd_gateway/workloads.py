@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import aetcd
 
+from benchmarks import tail, warm_up
 from benchmarks.coordination.peers import Etcd
 from benchmarks.etcd_gateway.bare import times_to_watchers
 from benchmarks.etcd_gateway.metrics import CALLS, DEPTHS
@@ -76,12 +77,22 @@ async def call_once(client: aetcd.Client, call: str, number: int) -> None:
 
 
 async def prepare(bench: Bench) -> None:
-    """Write every key, and warm both sides up."""
+    """Write every key, and warm the cluster."""
     for first in range(0, KEYS, 100):
         puts = (call_once(bench.client, "put", number) for number in range(first, first + 100))
         await asyncio.gather(*puts)
-    for call in CALLS:
-        await flood(bench, call, 64, bench.seconds / 2)
+
+    async def one_pass() -> list[float]:
+        seconds = warm_up.ROW_SECONDS
+        return [len(await flood(bench, call, 64, seconds)) / seconds for call in CALLS]
+
+    await warm_up.run(bench.peer.name, one_pass)
+
+
+def puts_of(bench: Bench) -> tail.Call:
+    """Return a call that puts the next key."""
+    numbers = itertools.count()
+    return lambda: call_once(bench.client, "put", next(numbers))
 
 
 async def flood(bench: Bench, call: str, depth: int, seconds: float) -> list[float]:

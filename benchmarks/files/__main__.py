@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 import psutil
 import uvloop
 
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.files import s3_load
 from benchmarks.files.peers import AT_ONCE, BLOCK, Floor, JuiceFs, OneCopy, Peer, Quorate, available
 
@@ -84,9 +84,11 @@ async def measure(peers: list[Peer], options: argparse.Namespace) -> Rates:
         for peer in peers:
             opened.append(peer)
             await peer.open()
+            await peer.warm(s3=True)
         for number in range(options.rounds):
             turn = number % len(peers)
             for peer in peers[turn:] + peers[:turn]:
+                await warm_up.until_idle()
                 async for what, rate in _measured(peer, number, options):
                     samples.setdefault((peer.name, what), []).append(rate)
     finally:
@@ -170,7 +172,7 @@ def table(peers: list[Peer], rates: Rates) -> report.Table:
         f"Quorate syncs three copies, and `{OneCopy.name}` is a single node of it. JuiceFS keeps "
         f"one copy, and leaves it in the page cache. `{Floor.name}` writes three copies without a "
         "server: write ratios are relative to it. Reads come from the page cache unless the "
-        "benchmark runs as root."
+        f"benchmark runs as root. {warm_up.METHOD}"
     )
     return report.table("Files and S3", method, samples, metrics)
 

@@ -17,11 +17,12 @@ from typing import Final
 
 import uvloop
 from hdfs_native import Client as HdfsClient
+from hdfs_native import WriteOptions
 from tests.files.objects.servers import BUCKET, ENVIRONMENT, KEY, SECRET, Hdfs, Minio
 from tests.transactions.databases.servers import PostgreSql, Server
 
 import quorate
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.files.peers import (
     AT_ONCE,
     BLOCK,
@@ -111,7 +112,7 @@ class RealHdfs(Mounted):
 
     async def write(self, path: str, data: Sequence[bytes]) -> None:
         def write() -> None:
-            with self._client.create(f"/{path}") as file:
+            with self._client.create(f"/{path}", WriteOptions(overwrite=True)) as file:
                 for block in data:
                     file.write(block)
 
@@ -170,15 +171,17 @@ async def compare(
         for peer in peers:
             opened.append(peer)
             await peer.open()
+            await peer.warm(s3=False)
         for turn in range(options.rounds):
             for peer in peers[:: -1 if turn % 2 else 1]:
+                await warm_up.until_idle()
                 async for what, rate in _measured(peer, turn, options):
                     samples[peer.name].setdefault(what, []).append(rate)
     finally:
         for peer in opened:
             await peer.close()
     metrics = [report.Metric(what, what, higher=True, floor=goal) for what in samples[Quorate.name]]
-    return report.table(title, method, samples, metrics)
+    return report.table(title, f"{method} {warm_up.METHOD}", samples, metrics)
 
 
 def _started(stack: ExitStack, server: Server, *options: str) -> Server:

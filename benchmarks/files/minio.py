@@ -8,6 +8,7 @@ import sys
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple
@@ -17,7 +18,7 @@ import uvloop
 from tests.files.objects.servers import KEY, SECRET, Minio
 
 import quorate
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.files import s3_load
 from quorate.cli.local_cluster import LocalCluster
 from quorate.gateways.s3.access_keys import add_key
@@ -26,7 +27,7 @@ GOALS: Final = {"put 4 KiB": 1.5, "get 4 KiB": 1.5, "put 1 MiB": 1.0, "put 64 Mi
 METHOD: Final = (
     "One node compared with MinIO with one disk. Both keep one copy, sync it before they answer, "
     "compute its MD5, and check the signature of each request. Objects are read from the page "
-    "cache."
+    f"cache. {warm_up.METHOD}"
 )
 
 
@@ -81,10 +82,13 @@ async def measure(options: argparse.Namespace) -> report.Samples:
     """Measure both in turns, since the speed of a machine drifts."""
     samples: report.Samples = {}
     async with our_node() as ours, real_minio() as theirs:
+        for server in (ours, theirs):
+            await warm_up.run(server.name, partial(s3_load.one_pass, server.client))
         for turn in range(options.rounds):
             block = Random(turn).randbytes(1 << 20)
             for size in options.sizes:
                 for server in (theirs, ours) if turn % 2 else (ours, theirs):
+                    await warm_up.until_idle()
                     found = samples.setdefault(server.name, {})
                     async for what, value in _measured(server, block, size, options.seconds):
                         found.setdefault(what, []).append(value)

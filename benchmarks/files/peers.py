@@ -17,6 +17,8 @@ from pathlib import Path
 from typing import Final
 
 import quorate
+from benchmarks import warm_up
+from benchmarks.files import s3_load
 from quorate.cli.local_cluster import LocalCluster, free_ports
 
 START_SECONDS: Final = 60.0
@@ -53,6 +55,28 @@ class Peer(ABC):
     @abstractmethod
     async def close(self) -> None:
         """End it."""
+
+    async def warm(self, *, s3: bool) -> None:
+        """Warm it with all kinds of work, also by S3 if `s3`. The passes replace the same files."""
+        block, small = os.urandom(BLOCK), [f"warm/small/{each}" for each in range(AT_ONCE)]
+        works: list[Callable[[], Awaitable[object]]] = [
+            lambda: self.write("warm/large", [block] * 8),
+            lambda: self.read("warm/large"),
+            lambda: asyncio.gather(*(self.write(path, [block[:4096]]) for path in small)),
+            lambda: asyncio.gather(*map(self.read, small)),
+            lambda: self.list("warm/small"),
+        ]
+        signer = s3_load.client_of(self.s3) if s3 and self.s3 else None
+
+        async def one_pass() -> Sequence[float]:
+            rates = []
+            for work in works:
+                began = time.perf_counter()
+                await work()
+                rates.append(1 / (time.perf_counter() - began))
+            return rates + (await s3_load.one_pass(signer) if signer else [])
+
+        await warm_up.run(self.name, one_pass)
 
 
 class Quorate(Peer):

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from random import Random
 from typing import Any, Final
 
 import aiohttp
 import boto3
 from botocore.config import Config
 from yarl import URL
+
+from benchmarks import warm_up
 
 AT_ONCE: Final = 16
 PAGE: Final = 1_000
@@ -85,6 +88,16 @@ async def puts_and_gets(
 
         yield "put", *await _repeat(put, seconds)
         yield "get", *await _repeat(get, seconds)
+
+
+async def one_pass(client: Any) -> list[float]:
+    """Return the rates of a short turn with small and with medium objects."""
+    block = Random(0).randbytes(1 << 20)
+    return [
+        done / seconds
+        for size in ("4 KiB", "1 MiB")
+        async for _, done, seconds in puts_and_gets(client, block, SIZES[size], warm_up.ROW_SECONDS)
+    ]
 
 
 async def _repeat(call: Callable[[int], Awaitable[None]], seconds: float) -> tuple[int, float]:

@@ -8,13 +8,14 @@ import logging
 import sys
 import tempfile
 import time
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Final
 
 import uvloop
 
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.maps.moves import moved_per_second
 from benchmarks.maps.peers import KEYS, EtcdTransactions, Peer, Quorate, Redis
 
@@ -88,15 +89,23 @@ async def measure(directory: Path, rounds: int, seconds: float) -> tuple[Samples
             if isinstance(peer, Quorate):
                 grown = peer.disk_bytes() - disk, peer.memory_bytes() - plain
                 sizes["quorate, serial"] = grown[0] / KEYS, grown[1] / KEYS
+            await warm_up.run(peer.name, partial(_one_pass, peer))
         for number in range(rounds):
             for peer in peers[number % len(peers) :] + peers[: number % len(peers)]:
                 for operation, in_flight in itertools.product(peer.operations, IN_FLIGHT):
+                    await warm_up.until_idle()
                     rate = await _rate(peer, operation, in_flight, seconds)
                     samples.setdefault((peer.name, operation, in_flight), []).append(rate)
     finally:
         for peer in peers:
             await peer.close()
     return samples, sizes
+
+
+async def _one_pass(peer: Peer) -> list[float]:
+    # `put if absent` would leave a faster system with more keys to be measured on.
+    operations = [each for each in peer.operations if each != "put if absent"]
+    return [await _rate(peer, each, 64, warm_up.ROW_SECONDS) for each in operations]
 
 
 async def _rate(peer: Peer, operation: str, in_flight: int, seconds: float) -> float:
@@ -127,9 +136,8 @@ def _rates(samples: Samples) -> report.Table:
     method = (
         f"Operations per second from one client, on {KEYS:,} keys with 256-byte values. Quorate "
         "and etcd have three nodes, each with its own copy on disk. Redis is a single server "
-        "without replicas, which syncs `always` or `everysec`. `kv put` goes to the store. The "
-        "rows run without a pause, so a write with 1 in flight may share the disk with a "
-        "checkpoint of the previous row's writes, which makes it several times slower."
+        "without replicas, which syncs `always` or `everysec`. `kv put` goes to the store. "
+        f"{warm_up.METHOD}"
     )
     return report.table("Maps", method, found, metrics)
 

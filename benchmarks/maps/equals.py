@@ -13,6 +13,7 @@ import tempfile
 import time
 from collections.abc import Awaitable
 from contextlib import AsyncExitStack, ExitStack
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, Final, Protocol
@@ -26,7 +27,7 @@ from pymongo.read_concern import ReadConcern
 from tests.engines.cassandra_servers import CassandraServers
 from tests.engines.mongodb_servers import MongoServers
 
-from benchmarks import report
+from benchmarks import report, tail, warm_up
 from quorate import AsyncClient, MapWrites
 from quorate.cli.local_cluster import LocalCluster
 
@@ -35,6 +36,7 @@ VALUE: Final = bytes(range(256))
 IN_FLIGHT: Final = (1, 64, 256)
 OPERATIONS: Final = ("put", "get", "compare and set")
 ENGINES: Final = {"cassandra": "Cassandra", "mongodb": "MongoDB"}
+SINGLE_PUTS: Final = "put, 1 in flight"
 AHEAD: Final = 2.0
 OF_THE_DRIVER: Final = 0.9
 TIMEOUT_SECONDS: Final = 60
@@ -151,7 +153,7 @@ class Load:
             self._values[key] = after
 
     async def fill(self) -> None:
-        """Write all keys, and read them. This also lets Java compile its code."""
+        """Write all keys, and read them."""
         keys = iter(range(KEYS))
 
         async def work() -> None:
@@ -161,6 +163,11 @@ class Load:
                 await self.do("compare and set")
 
         await asyncio.gather(*(work() for _ in range(32)))
+
+    async def one_pass(self) -> list[float]:
+        """Return the rates of a short turn of each operation."""
+        rows = itertools.product(OPERATIONS, IN_FLIGHT[:2])
+        return [await self.rate(*row, warm_up.ROW_SECONDS) for row in rows]
 
     async def rate(self, operation: str, in_flight: int, seconds: float) -> float:
         """Keep so many operations in flight; return how many ended in a second."""
@@ -176,7 +183,9 @@ class Load:
         return done / (time.perf_counter() - begin)
 
 
-async def measure(url: str, servers: dict[str, Any], rounds: int, seconds: float) -> Rates:
+async def measure(
+    cluster: LocalCluster, servers: dict[str, Any], rounds: int, seconds: float
+) -> Rates:
     """Measure our cluster, and each engine through its driver and through our maps."""
     async with AsyncExitStack() as stack:
 
@@ -184,7 +193,7 @@ async def measure(url: str, servers: dict[str, Any], rounds: int, seconds: float
             client = AsyncClient(store, maps=place, timeout=TIMEOUT_SECONDS)
             return Maps(await stack.enter_async_context(client))
 
-        drivers: dict[str, Driver] = {report.OURS: await maps(url, "")}
+        drivers: dict[str, Driver] = {report.OURS: await maps(cluster.url, "")}
         if cassandra := servers.get("cassandra"):
             place = cassandra.new_keyspace()
             bare = drivers["cassandra"] = BareCassandra(cassandra, place.rpartition("/")[2])
@@ -195,13 +204,18 @@ async def measure(url: str, servers: dict[str, Any], rounds: int, seconds: float
             drivers["mongodb"] = BareMongo(await stack.enter_async_context(AsyncMongoClient(place)))
             drivers["on mongodb"] = await maps("memory:", place)
         loads = [(name, Load(driver)) for name, driver in drivers.items()]
-        for _, load in loads:
+        for name, load in loads:
             await load.fill()
+            await warm_up.run(name, load.one_pass)
         rates: Rates = {name: {} for name in drivers}
         for number, operation, in_flight in itertools.product(range(rounds), OPERATIONS, IN_FLIGHT):
             for name, load in loads[:: -1 if number % 2 else 1]:
+                await warm_up.until_idle()
                 rate = await load.rate(operation, in_flight, seconds)
                 rates[name].setdefault(f"{operation}, {in_flight} in flight", []).append(rate)
+        puts = {x: partial(load.do, "put") for x, load in loads if x in (report.OURS, *ENGINES)}
+        ours = cluster.nodes[0].directory.parent
+        report.merge(rates, await tail.measure(SINGLE_PUTS, puts, 1, ours, tail.MAPS))
         return rates
 
 
@@ -209,16 +223,19 @@ def tables(rates: Rates) -> list[report.Table]:
     """Return the table of our cluster beside its equals, and one for each engine."""
 
     def metrics(floor: float) -> list[report.Metric]:
-        return [report.Metric(x, x, higher=True, floor=floor) for x in rates[report.OURS]]
+        labels = (f"{each}, {number} in flight" for each in OPERATIONS for number in IN_FLIGHT)
+        return [report.Metric(label, label, higher=True, floor=floor) for label in labels]
 
     method = (
         f"Operations per second from one client, on {KEYS:,} keys with 256-byte values. Each "
         "system has three servers, and syncs a write on two of them before it answers. Cassandra "
         "reads and writes at QUORUM, with `commitlog_sync: batch`. MongoDB writes at majority, "
-        "and its reads are linearizable. Both are used through their own drivers."
+        "and its reads are linearizable. Both are used through their own drivers. "
+        f"{warm_up.METHOD} {tail.METHOD}"
     )
     equals = {name: rates[name] for name in (report.OURS, *ENGINES) if name in rates}
-    found = [report.table("Maps beside their equals", method, equals, metrics(AHEAD))]
+    rows = [*metrics(AHEAD), *tail.metrics(SINGLE_PUTS)]
+    found = [report.table("Maps beside their equals", method, equals, rows)]
     for name in filter(rates.__contains__, ENGINES):
         pair = {report.OURS: rates[f"on {name}"], "its driver": rates[name]}
         method = f'The same servers, through `maps="{name}://..."` and through the driver alone.'
@@ -245,7 +262,7 @@ def main() -> int:
         cluster.start()
         stack.callback(cluster.stop)
         uvloop.run(cluster.ready())
-        rates = uvloop.run(measure(cluster.url, servers, options.rounds, options.seconds))
+        rates = uvloop.run(measure(cluster, servers, options.rounds, options.seconds))
     return report.publish(tables(rates), options.output)
 
 

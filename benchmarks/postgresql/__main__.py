@@ -8,16 +8,17 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 
 import uvloop
 from dbos import DBOS
 
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.postgresql import locks, queues
-from benchmarks.transactions.__main__ import rate
+from benchmarks.transactions.__main__ import one_pass, rate
 from benchmarks.transactions.contestants import Work, dbos_saga, quorate_saga
 from benchmarks.transactions.servers import PostgreSql
 from quorate import AsyncClient
@@ -70,16 +71,23 @@ def main() -> int:
 async def measure_locks(address: str, rounds: int, seconds: float) -> report.Table:
     """Measure taking and freeing a lock."""
     samples: report.Samples = {peer: defaultdict(list) for peer in LOCKS}
+    for peer, open_locks in LOCKS.items():
+        async with AsyncExitStack() as stack:
+            works = await open_locks(
+                stack, f"postgresql://{address}", max(LOCK_NAMES.values(), key=len)
+            )
+            await warm_up.run(peer, partial(one_pass, shared(works), len(works)))
     for label, names in LOCK_NAMES.items():
         for peer in in_turns(list(LOCKS), rounds):
             async with AsyncExitStack() as stack:
                 works = await LOCKS[peer](stack, f"postgresql://{address}", names)
+                await warm_up.until_idle()
                 samples[peer][label].append(await rate(shared(works), len(works), seconds))
     method = (
         "A lock is acquired and released. The ratio is relative to a lock table, which also "
         "syncs both steps and gives a fencing token, but is not fair: its last holder usually "
         "takes it again while the others sleep. An advisory lock writes nothing, has no token, "
-        "and ends with its connection."
+        f"and ends with its connection. {warm_up.METHOD}"
     )
     metrics = [
         report.Metric(each, each, higher=True, against=("lock table",)) for each in LOCK_NAMES
@@ -95,24 +103,20 @@ async def measure_queues(address: str, rounds: int, seconds: float) -> report.Ta
             peer: await stack.enter_async_context(open_queue(f"postgresql://{address}"))
             for peer, open_queue in QUEUES.items()
         }
+        for peer, queue in opened.items():
+            await warm_up.run(peer, partial(add_and_do, *queue, 4, 32))
         for at_once in (1, 32):
             each = max(int(JOBS_A_SECOND * seconds) // at_once, 1)
             for peer in in_turns(list(QUEUES), rounds):
-                put, drain = opened[peer]
-                began = time.perf_counter()
-                await asyncio.gather(*(repeat(put, each) for _ in range(at_once)))
-                filled = time.perf_counter()
-                await drain(each * at_once, at_once)
-                for what, took in (
-                    ("added", filled - began),
-                    ("done", time.perf_counter() - filled),
-                ):
-                    samples[peer][f"jobs {what}/s, {at_once} at once"].append(each * at_once / took)
+                await warm_up.until_idle()
+                rates = await add_and_do(*opened[peer], each, at_once)
+                for what, found in zip(("added", "done"), rates, strict=True):
+                    samples[peer][f"jobs {what}/s, {at_once} at once"].append(found)
     method = (
         "Empty jobs of 100 bytes, in one process. The ratio is relative to Procrastinate, which "
         "also records each job's completion before its worker takes the next. PGQueuer takes "
         "jobs in batches and records their completion later, so it repeats more of them after a "
-        "crash."
+        f"crash. {warm_up.METHOD}"
     )
     metrics = [
         report.Metric(each, each, higher=True, floor=QUEUE_GOAL, against=("Procrastinate",))
@@ -121,19 +125,35 @@ async def measure_queues(address: str, rounds: int, seconds: float) -> report.Ta
     return report.table("Queues on PostgreSQL", method, samples, metrics)
 
 
+async def add_and_do(
+    put: Work, drain: Callable[[int, int], Awaitable[None]], each: int, at_once: int
+) -> tuple[float, float]:
+    """Let `at_once` producers add `each` jobs, and do all. Return both rates."""
+    count, began = each * at_once, time.perf_counter()
+    await asyncio.gather(*(repeat(put, each) for _ in range(at_once)))
+    filled = time.perf_counter()
+    await drain(count, at_once)
+    return count / (filled - began), count / (time.perf_counter() - filled)
+
+
 async def measure_sagas(address: str, rounds: int, seconds: float) -> report.Table:
     """Measure sagas of three steps."""
     samples: report.Samples = {peer: defaultdict(list) for peer in (report.OURS, "DBOS")}
     async with AsyncClient(f"postgresql://{address}") as client:
         sagas = {report.OURS: quorate_saga(client), "DBOS": dbos_saga(address)}
         try:
+            for peer, saga in sagas.items():
+                await warm_up.run(peer, partial(one_pass, saga, 64))
             for at_once in (1, 64):
                 for peer in in_turns(list(sagas), rounds):
+                    await warm_up.until_idle()
                     found = await rate(sagas[peer], at_once, seconds)
                     samples[peer][f"sagas/s, {at_once} at once"].append(found)
         finally:
             DBOS.destroy()
-    method = "Sagas of three steps. Both keep their records in the same PostgreSQL."
+    method = (
+        f"Sagas of three steps. Both keep their records in the same PostgreSQL. {warm_up.METHOD}"
+    )
     metrics = [
         report.Metric(each, each, higher=True, floor=SAGA_GOAL) for each in samples[report.OURS]
     ]

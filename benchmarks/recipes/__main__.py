@@ -9,22 +9,22 @@ import sys
 import tempfile
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import uvloop
 
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.coordination.peers import PEERS
 from benchmarks.recipes import embedded
-from benchmarks.recipes.metrics import EMBEDDED, METRICS
-from benchmarks.recipes.workloads import WORKLOADS, Bench, Numbers, Workload, clients
+from benchmarks.recipes.metrics import EMBEDDED, METRICS, RECIPES
+from benchmarks.recipes.workloads import WORKLOADS, Bench, Numbers, Workload, workers
 
 WORKLOAD_SECONDS = 60.0
-WARM_UP_SECONDS = 1.0
 METHOD = (
     "Three nodes each: Quorate, etcd's lock and election services, and kazoo on ZooKeeper. A "
     "pair is one acquire and one release; for a queue, it is one put, take and finish. Round "
-    "trips are the number of requests per pair."
+    f"trips are the number of requests per pair. {warm_up.METHOD}"
 )
 
 
@@ -37,6 +37,8 @@ def main() -> int:
     parser.add_argument("--peers", default="quorate,etcd,zookeeper")
     options = parser.parse_args()
     logging.disable(logging.CRITICAL)
+    if options.quick:
+        warm_up.make_quick()
     rounds, seconds = (1, 0.5) if options.quick else (options.rounds, 0.6)
     names = options.peers.split(",")
     with tempfile.TemporaryDirectory(
@@ -69,8 +71,7 @@ async def measure(directory: Path, names: list[str], rounds: int, seconds: float
             peer.start()
             benches.append(Bench(peer, await peer.ready(), seconds))
         for bench in benches:
-            # The first numbers would otherwise be those of cold caches and a starting JVM.
-            await clients(replace(bench, seconds=WARM_UP_SECONDS), "lock")
+            await warm_up.run(bench.peer.name, partial(_one_pass, bench))
         for number in range(rounds):
             turn = number % len(benches)
             for workload, recipes in WORKLOADS:
@@ -78,6 +79,7 @@ async def measure(directory: Path, names: list[str], rounds: int, seconds: float
                     for bench in benches[turn:] + benches[:turn]:
                         if bench.has(recipe):
                             await _measure_one(workload, bench, recipe, samples[bench.peer.name])
+            await warm_up.until_idle()
             into = samples.setdefault(embedded.HERE, {})
             _note(await embedded.memory(seconds), into)
             _note(await asyncio.to_thread(embedded.memory_blocking, seconds), into)
@@ -85,10 +87,17 @@ async def measure(directory: Path, names: list[str], rounds: int, seconds: float
     return samples
 
 
+async def _one_pass(bench: Bench) -> list[float]:
+    short = replace(bench, seconds=warm_up.ROW_SECONDS)
+    found = [await workers(short, recipe) for recipe in RECIPES if bench.has(recipe)]
+    return [rate for numbers in found for rate in numbers.values()]
+
+
 async def _measure_one(
     workload: Workload, bench: Bench, recipe: str, into: dict[str, list[float]]
 ) -> None:
     """Run one workload; one that fails leaves no number, and says so."""
+    await warm_up.until_idle()
     try:
         async with asyncio.timeout(WORKLOAD_SECONDS):
             numbers = await workload(bench, recipe)

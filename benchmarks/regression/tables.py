@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import inspect
 import json
 import logging
+import os
 import subprocess
 import sys
 import tempfile
@@ -126,7 +128,9 @@ def database(directory: Path) -> Rows:
     from benchmarks.database.__main__ import available, measure
 
     ours = [peer for peer in available(directory) if peer.name == OURS]
-    rates, times = uvloop.run(measure(ours, 1, 0.7))
+    # Earlier trees take no directory, and return no percentiles.
+    more = [directory / OURS] if "ours" in inspect.signature(measure).parameters else []
+    rates, times, *_ = uvloop.run(measure(ours, 1, 0.7, *more))
     rows = {f"{work}, {clients}": (rate, True) for (_, work, clients), rate in rates.items()}
     return rows | {work: (seconds, False) for (_, work), seconds in times.items()}
 
@@ -157,6 +161,7 @@ TABLES: Final[dict[str, Callable[[Path], Rows]]] = {
 
 if __name__ == "__main__":
     sys.path[0] = str(Path.cwd())
+    os.environ["QUORATE_BENCH_QUICK"] = "1"  # `warm_up.QUICK`, which earlier trees lack
     logging.disable(logging.CRITICAL)
     with tempfile.TemporaryDirectory(prefix="regression-", ignore_cleanup_errors=True) as name:
         print(json.dumps(TABLES[sys.argv[1]](Path(name))))

@@ -13,13 +13,14 @@ import time
 from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import psutil
 import uvloop
 
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.report import OURS, Metric
 from benchmarks.streams.peers import ByConfluent, JetStream, Peer, Quorate, Redis, eventually
 from quorate import AsyncClient
@@ -48,7 +49,8 @@ METHOD: Final = (
     "copies are synced. Redis has `appendfsync always` and waits for one replica (`WAIT 1`); its "
     "readers see a message before that. Debian's NATS syncs every two minutes, so the rows for "
     "single messages are compared only with Redis. The disk alone writes three files at once, "
-    "and syncs each MiB."
+    "and syncs each MiB. Each system runs alone, and is warmed until its rate has stopped rising. "
+    "Its leader is killed once, at the end."
 )
 
 
@@ -74,39 +76,52 @@ async def seconds_of(work: Awaitable[object]) -> float:
 
 
 async def compare(directory: Path, rounds: int) -> report.Table:
-    """Measure each system in turns, on new servers."""
+    """Measure one system after the other."""
     samples: report.Samples = {name: {} for name in (OURS, JetStream.name, Redis.name, DISK)}
-    for _ in range(rounds):
-        for kind in (Quorate, ByConfluent, JetStream, Redis):
-            peer = kind(directory / "servers")
-            await peer.open()
-            try:
-                found = await measure(peer)
-            finally:
-                await peer.close()
-                shutil.rmtree(peer.directory)
-            for name, value in found.items():
-                rows = [name + KAFKA] if kind is ByConfluent else [name]
-                rows += [name + KAFKA] if name in MANY and not isinstance(peer, Quorate) else []
-                for row in rows:
-                    own = samples[OURS if isinstance(peer, Quorate) else peer.name]
-                    own.setdefault(row, []).append(value)
-        samples[DISK].setdefault(THROUGHPUT, []).append(disk_alone(directory))
+    for kind in (Quorate, ByConfluent, JetStream, Redis):
+        peer = kind(directory / "servers")
+        await peer.open()
+        try:
+            await warm_up.run(peer.name, partial(one_pass, peer))
+            found = [await measure(peer) for _ in range(rounds)]
+            found += [] if kind is ByConfluent else [{PAUSE: await pause(peer)}]
+        finally:
+            await peer.close()
+            shutil.rmtree(peer.directory)
+        own = samples[OURS if isinstance(peer, Quorate) else peer.name]
+        for name, value in (pair for each in found for pair in each.items()):
+            rows = [name + KAFKA] if kind is ByConfluent else [name]
+            rows += [name + KAFKA] if name in MANY and not isinstance(peer, Quorate) else []
+            for row in rows:
+                own.setdefault(row, []).append(value)
+    samples[DISK][THROUGHPUT] = [disk_alone(directory) for _ in range(rounds)]
     return report.table("Event streams", METHOD, samples, METRICS)
 
 
-async def measure(peer: Peer) -> dict[str, float]:
-    """Return all rows of one system."""
+async def one_pass(peer: Peer) -> list[float]:
+    """Return the rates of a short turn with many messages."""
+    return list((await many(peer, 5_000)).values())
+
+
+async def many(peer: Peer, base_count: int) -> dict[str, float]:
+    """Return the rows with many messages in flight."""
     found = {}
     for label, size in SIZES.items():
         # About as long for each system.
-        value, count = os.urandom(size), (200_000 if isinstance(peer, Quorate) else 20_000)
-        await peer.renew(f"many{size}")
+        value, count = os.urandom(size), base_count * (10 if isinstance(peer, Quorate) else 1)
+        await peer.renew(f"many{time.time_ns()}")
         await peer.send(value)
         found[f"produced a second, {label}"] = count / await seconds_of(
             peer.send_many(value, count)
         )
         found[f"consumed a second, {label}"] = count / await seconds_of(receive(peer, count + 1))
+    return found
+
+
+async def measure(peer: Peer) -> dict[str, float]:
+    """Return the rows of one round."""
+    await warm_up.until_idle()
+    found = await many(peer, 20_000)
     if isinstance(peer, ByConfluent):
         return found
     await peer.renew("single")
@@ -117,12 +132,16 @@ async def measure(peer: Peer) -> dict[str, float]:
     await peer.renew("large")
     took_large = await seconds_of(peer.send_many(os.urandom(LARGE), LARGE_COUNT))
     found[THROUGHPUT] = LARGE * LARGE_COUNT / took_large / 1e6
+    return found
+
+
+async def pause(peer: Peer) -> float:
+    """Kill the leader, and return the time until the next message is acknowledged."""
     await peer.renew("failover")
     await eventually(lambda: peer.send(b"before"))
     await asyncio.sleep(1)
     await peer.kill_leader()
-    found[PAUSE] = await seconds_of(eventually(lambda: peer.send(b"after")))
-    return found
+    return await seconds_of(eventually(lambda: peer.send(b"after")))
 
 
 async def receive(peer: Peer, count: int) -> None:

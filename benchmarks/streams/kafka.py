@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 import psutil
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.engines.kafka_servers import KafkaServers
 
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.report import OURS, Metric
 from quorate.cli.local_cluster import LocalCluster
 
@@ -49,17 +49,71 @@ METHOD: Final = (
     "Three servers on one disk, one partition, and confluent-kafka with idempotence and `acks=all` "
     "on both sides. Quorate answers when two copies are synced. Kafka 4.3.1 has two in-sync "
     "replicas and its default heap of 1 GiB. As shipped it syncs nothing before it answers; "
-    "synced, it has `flush.messages=1`. Each workload runs once before it is measured. Memory is "
-    "resident memory after all workloads."
+    "synced, it has `flush.messages=1`. Each system runs alone, and is warmed until its rate has "
+    "stopped rising. Memory is resident memory after a round. A leader is killed once, at the end."
 )
 
 
-class System(NamedTuple):
-    """Running servers."""
+class System:
+    """Running servers, with their process ids by address, and clients of them."""
 
-    pids: dict[str, int]
-    """By the address of each."""
-    configs: dict[str, str]
+    def __init__(self, pids: dict[str, int]) -> None:
+        self._servers = {address: psutil.Process(pid) for address, pid in pids.items()}
+        self._settings: dict[str, object] = {"bootstrap.servers": ",".join(pids), "log_level": 0}
+        self._admin = AdminClient(self._settings)
+        self._producer = Producer({**self._settings, "enable.idempotence": True})
+        # A shard goes with its last topic, and a new one would have to elect a leader.
+        self._kept = self._new_topic(OURS)
+
+    def one_pass(self, columns: Sequence[str]) -> list[float]:
+        """Return the rates of a short turn of each workload."""
+        rows = [self.measure(column, 0.1) for column in columns]
+        return [rate for row in rows for rate in (*(row[name] for name in MANY), 1 / row[SINGLY])]
+
+    def measure(self, column: str, share: float = 1.0) -> dict[str, float]:
+        """Return the rows of one round, with a `share` of the messages."""
+        found, producer = {}, self._producer
+        for label, (size, whole) in WORKLOADS.items():
+            value, count = os.urandom(size), int(whole * share)
+            with self._topic(column) as topic:
+                before = self._cpu_seconds()
+                took = timed(produce, producer, topic, value, count)
+                found[f"produced a second, {label}"] = count / took
+                found[CPU] = (self._cpu_seconds() - before) * 1000 / (size * count / 1e6)
+                took = timed(consume, self._settings, topic, count)
+                found[f"consumed a second, {label}"] = count / took
+        with self._topic(column) as topic:
+            sends = range(int(SINGLES * share))
+            singles = [timed(produce, producer, topic, bytes(100), 1) for _ in sends]
+        found[SINGLY] = statistics.median(singles) * 1000
+        sizes = (each.memory_info().rss for each in self._servers.values())
+        found[MEMORY] = statistics.median(sizes) / 2**20
+        return found
+
+    def pause(self) -> float:
+        """Kill a leader, and return the time until its next message is acknowledged."""
+        cluster = self._admin.list_topics(self._kept)
+        leader = cluster.brokers[cluster.topics[self._kept].partitions[0].leader]
+        self._servers[f"{leader.host}:{leader.port}"].kill()
+        return timed(produce, self._producer, self._kept, b"after", 1)
+
+    @contextmanager
+    def _topic(self, column: str) -> Iterator[str]:
+        name = self._new_topic(column)
+        yield name
+        self._admin.delete_topics([name])[name].result()
+
+    def _new_topic(self, column: str) -> str:
+        name = f"topic-{time.time_ns()}"
+        configs = {"min.insync.replicas": "2"} | (
+            {"flush.messages": "1"} if column == SYNCED else {}
+        )
+        self._admin.create_topics([NewTopic(name, 1, 3, config=configs)])[name].result()
+        produce(self._producer, name, b"first", 1)
+        return name
+
+    def _cpu_seconds(self) -> float:
+        return sum(sum(each.cpu_times()[:2]) for each in self._servers.values())
 
 
 def main() -> int:
@@ -68,65 +122,39 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     samples: report.Samples = {name: {} for name in (OURS, SYNCED, SHIPPED)}
-    with tempfile.TemporaryDirectory() as place:
-        for _ in range(options.rounds):
-            for name, own in samples.items():
-                with running(name, Path(place, "servers")) as system:
-                    for row, value in measure(system).items():
-                        own.setdefault(row, []).append(value)
-                shutil.rmtree(Path(place, "servers"))
+    for running, columns in ((our_nodes, [OURS]), (brokers, [SYNCED, SHIPPED])):
+        with tempfile.TemporaryDirectory() as directory, running(Path(directory)) as system:
+            warm_up.run_blocking(columns[-1], partial(system.one_pass, columns))
+            for column in columns * options.rounds:
+                warm_up.until_idle_blocking()
+                for row, value in system.measure(column).items():
+                    samples[column].setdefault(row, []).append(value)
+            samples[columns[-1]][PAUSE] = [system.pause()]
     table = report.table("Event streams beside Kafka", METHOD, samples, METRICS)
     return report.publish([table], options.output)
 
 
 @contextmanager
-def running(name: str, directory: Path) -> Iterator[System]:
-    """Run the servers of a column."""
-    if name != OURS:
-        with KafkaServers(directory, for_speed=True) as kafka:
-            pids = dict(zip(kafka.addresses, (each.pid for each in kafka.processes), strict=True))
-            yield System(pids, {"flush.messages": "1"} if name == SYNCED else {})
-        return
+def brokers(directory: Path) -> Iterator[System]:
+    """Run Kafka. Its two columns differ only in a setting of their topics."""
+    # By default a deleted topic keeps its files for a minute, and the warm-up would fill the disk.
+    settings = {"log.segment.delete.delay.ms": 0}
+    with KafkaServers(directory, settings=settings, for_speed=True) as kafka:
+        pids = (each.pid for each in kafka.processes)
+        yield System(dict(zip(kafka.addresses, pids, strict=True)))
+
+
+@contextmanager
+def our_nodes(directory: Path) -> Iterator[System]:
+    """Run three nodes with their gateways."""
     cluster = LocalCluster(directory, 3, 0, gateways={"kafka": 0})
     cluster.start()
     try:
         asyncio.run(cluster.ready())
-        yield System({each.gateways["kafka"]: each.pid for each in cluster.nodes}, {})
+        yield System({each.gateways["kafka"]: each.pid for each in cluster.nodes})
     finally:
         for node in cluster.nodes:
             node.kill()
-
-
-def measure(system: System) -> dict[str, float]:
-    """Return all rows of one system."""
-    settings = {"bootstrap.servers": ",".join(system.pids), "log_level": 0}
-    admin, servers = AdminClient(settings), list(map(psutil.Process, system.pids.values()))
-    producer, found = Producer({**settings, "enable.idempotence": True}), {}
-
-    def new_topic(name: str) -> str:
-        configs = {"min.insync.replicas": "2", **system.configs}
-        admin.create_topics([NewTopic(name, 1, 3, config=configs)])[name].result()
-        produce(producer, name, b"first", 1)
-        return name
-
-    def cpu_seconds() -> float:
-        return sum(sum(each.cpu_times()[:2]) for each in servers)
-
-    for label, (size, count) in [*WORKLOADS.items()] * 2:
-        topic, value = new_topic(f"many-{time.time_ns()}"), os.urandom(size)
-        before = cpu_seconds()
-        found[f"produced a second, {label}"] = count / timed(produce, producer, topic, value, count)
-        found[CPU] = (cpu_seconds() - before) * 1000 / (size * count / 1e6)
-        found[f"consumed a second, {label}"] = count / timed(consume, settings, topic, count)
-    topic = new_topic("single")
-    took = [timed(produce, producer, topic, bytes(100), 1) for _ in range(2 * SINGLES)]
-    found[SINGLY] = statistics.median(took[SINGLES:]) * 1000
-    found[MEMORY] = statistics.median(each.memory_info().rss for each in servers) / 2**20
-    cluster = admin.list_topics(topic)
-    leader = cluster.brokers[cluster.topics[topic].partitions[0].leader]
-    psutil.Process(system.pids[f"{leader.host}:{leader.port}"]).kill()
-    found[PAUSE] = timed(produce, producer, topic, b"after", 1)
-    return found
 
 
 def timed(work: Callable[..., None], *arguments: object) -> float:

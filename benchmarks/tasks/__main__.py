@@ -8,6 +8,7 @@ import tempfile
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,7 @@ import psycopg
 import redis.asyncio as redis
 import uvloop
 
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.report import OURS, Metric
 from benchmarks.tasks import costs, workers
 from benchmarks.tasks.workers import Load
@@ -41,7 +42,6 @@ ON_A_CLUSTER = (
 ONE_SLOT = ON_POSTGRESQL[0]
 ORDERS = 200
 """A multiple of the relay's page, so that its last clean-up does not wait for a timer."""
-WARM_TASKS = 100
 
 
 def main() -> int:
@@ -129,14 +129,21 @@ async def compare(
             for peer, (worker, url, _) in sides.items():
                 started[peer] = await stack.enter_async_context(worker(url, load))
             for peer, each in started.items():
-                await workers.drain(each, WARM_TASKS, sides[peer][2])
+                await warm_up.run(peer, partial(one_pass, each, load))
             for number in range(options.rounds):
                 for peer in sides if number % 2 else reversed(sides):
+                    await warm_up.until_idle()
                     found = await workers.drain(started[peer], load.count, sides[peer][2])
                     samples[peer][rate].append(found[0])
                     samples[peer][cpu].append(found[1])
                     print(f"{peer}, {load.label}: {found[0]:.0f}/s, {found[1]:.2f} ms", flush=True)
     return samples, rates + times
+
+
+async def one_pass(worker: workers.Worker, load: Load) -> list[float]:
+    """Return the rate of one backlog."""
+    rate, _ = await workers.drain(worker, load.count, ())
+    return [rate]
 
 
 async def measure_postgresql(options: argparse.Namespace) -> report.Table:
@@ -158,7 +165,7 @@ async def measure_postgresql(options: argparse.Namespace) -> report.Table:
         "a task takes five changes of keys, each with a row of history, where Procrastinate "
         "updates one row twice and logs two events. The rest goes to the worker, and to the hops "
         "to its child and the child's thread. At 32, the tasks share transactions and their fixed "
-        "cost, but the same changes of keys still take half of the time."
+        f"cost, but the same changes of keys still take half of the time. {warm_up.METHOD}"
     )
     return report.table("Tasks on PostgreSQL", method, samples, metrics)
 
@@ -195,7 +202,7 @@ async def measure_cluster(options: argparse.Namespace) -> report.Table:
         "only warnings, have `--concurrency` 1 or 8 with a child process for each slot, and keep "
         "no results unless the row says so. The CPU time includes the servers'. One at a time, "
         "each task waits for its claim, which two nodes have to sync, while Celery fetches tasks "
-        "ahead."
+        f"ahead. {warm_up.METHOD}"
     )
     return report.table("Tasks on a cluster", method, samples, metrics)
 

@@ -7,13 +7,14 @@ import logging
 import sys
 import tempfile
 import time
+from functools import partial
 from pathlib import Path
 
 import uvloop
 from dbos import DBOS
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.transactions import contestants
 from benchmarks.transactions.contestants import Work
 from benchmarks.transactions.servers import PostgreSql
@@ -72,6 +73,8 @@ async def measure(directory: Path, rounds: int, seconds: float) -> report.Table:
             )
             lines = dict.fromkeys(line for line, _ in GOALS)
             for line, peer, pair in zip(lines, PEERS, pairs, strict=True):
+                for name, work in zip((report.OURS, peer), pair, strict=True):
+                    await warm_up.run(name, partial(one_pass, work, 64))
                 for in_flight in (1, 64):
                     label, goal = f"{line}, {in_flight} at once", GOALS[line, in_flight]
                     both = await beside(pair, in_flight, rounds, seconds)
@@ -86,7 +89,7 @@ async def measure(directory: Path, rounds: int, seconds: float) -> report.Table:
         server.close()
     method = (
         "Transactions per second, with three nodes and PostgreSQL on one disk. `by hand` is a "
-        "two-phase commit that keeps no record of its decision."
+        f"two-phase commit that keeps no record of its decision. {warm_up.METHOD}"
     )
     return report.table("Transactions", method, samples, metrics)
 
@@ -98,8 +101,14 @@ async def beside(
     samples: tuple[list[float], list[float]] = ([], [])
     for number in range(rounds):
         for place in (0, 1) if number % 2 else (1, 0):
+            await warm_up.until_idle()
             samples[place].append(await rate(pair[place], in_flight, seconds))
     return samples
+
+
+async def one_pass(work: Work, in_flight: int) -> list[float]:
+    """Return the rate of a short turn."""
+    return [await rate(work, in_flight, warm_up.ROW_SECONDS)]
 
 
 async def rate(work: Work, in_flight: int, seconds: float) -> float:

@@ -16,7 +16,7 @@ from typing import Final
 
 import uvloop
 
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.coordination import peers
 from benchmarks.coordination.peers import NODES, Peer, ZooKeeper
 from benchmarks.report import Metric
@@ -35,7 +35,6 @@ from quorate.cli.local_cluster import LOG, LocalCluster
 
 CONTENDERS: Final = 6
 STUCK_SECONDS: Final = 120
-WARM_UP_TURNS: Final = 4
 LOG_LINES: Final = 10
 GOALS: Final = {
     "writes/s, 64 in flight": 2,
@@ -64,7 +63,8 @@ METRICS: Final = [
 ]
 METHOD: Final = (
     "Three servers that sync each write, and one client process with sessions on all of them. "
-    "ZooKeeper is the Debian package, with its default settings. Both have the same warm-up. "
+    "ZooKeeper is the Debian package, with its default settings. "
+    f"{warm_up.METHOD} "
     "Writes set 100 bytes in 1,000 nodes; reads are local to a server in both systems. Single "
     f"writes go to a follower. {CONTENDERS} sessions contend for the lock. kazoo is limited by "
     "its own CPU time, so a raw client sends the same requests, encoded beforehand. CPU time is "
@@ -93,7 +93,6 @@ def main() -> int:
     parser = report.new_parser("znodes", __doc__)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=1.0, help="for each row")
-    parser.add_argument("--warm-up", type=float, default=30, help="seconds for each system")
     parser.add_argument("--only", choices=[Quorate.name, ZooKeeper.name], help="one system alone")
     options = parser.parse_args()
     logging.disable(logging.CRITICAL)
@@ -105,7 +104,7 @@ def main() -> int:
             stack.callback(peer.stop)
             peer.start()
         try:
-            samples = uvloop.run(compare(systems, options.rounds, options.seconds, options.warm_up))
+            samples = uvloop.run(compare(systems, options.rounds, options.seconds))
         except ClosedByServerError as error:
             error.add_note(explain(error.address, systems, Path(directory)))
             raise
@@ -124,26 +123,30 @@ def explain(address: str, systems: list[Peer], directory: Path) -> str:
     return "\n".join(lines)
 
 
-async def compare(
-    systems: list[Peer], rounds: int, seconds: float, warm_up: float
-) -> report.Samples:
+async def compare(systems: list[Peer], rounds: int, seconds: float) -> report.Samples:
     """Measure in turns. Servers stay, and are killed last, since a new JVM is slow for a while."""
     samples: report.Samples = {peer.name: {} for peer in systems}
     for peer in systems:
-        async with asyncio.timeout(warm_up + STUCK_SECONDS):
+        async with asyncio.timeout(warm_up.SECONDS_MAX + STUCK_SECONDS):
             await prepare(peer)
-            # In short turns, or Java would compile its code for one workload only.
-            for _ in range(WARM_UP_TURNS):
-                await measure(peer, Raw(), warm_up / WARM_UP_TURNS / len(GOALS))
+            await warm_up.run(peer.name, partial(one_pass, peer))
     for _, peer, kind in itertools.product(range(rounds), systems, (Raw, Kazoo)):
+        await warm_up.until_idle()
         async with asyncio.timeout(len(GOALS) * seconds + STUCK_SECONDS):
             for name, value in (await measure(peer, kind(), seconds)).items():
                 samples[peer.name].setdefault(name, []).append(value)
     for peer in systems:
+        await warm_up.until_idle()
         async with asyncio.timeout(rounds * STUCK_SECONDS):
             samples[peer.name][MEMORY] = [peer.memory_mb()]
             samples[peer.name][PAUSE] = [await pause(peer) for _ in range(rounds)]
     return samples
+
+
+async def one_pass(peer: Peer) -> list[float]:
+    """Return the rates of a short turn of each workload."""
+    found = await measure(peer, Raw(), warm_up.ROW_SECONDS)
+    return [value for row, value in found.items() if row not in CPU.values()]
 
 
 async def measure(peer: Peer, client: Client, seconds: float) -> dict[str, float]:
