@@ -595,9 +595,9 @@ MUTANTS = (
     Mutant(
         "the log lets go of maps before the table has them",
         "runtime/disk/storage.py",
-        "        self._move(list(islice(changes, SLICE)), changes, self._index)\n",
-        "        self._journal.replace(self._group, self._index, _TERM)\n"
-        "        self._move(list(islice(changes, SLICE)), changes, self._index)\n",
+        "            self._move_part(self._move)\n",
+        "            self._journal.replace(self._group, self._index, _TERM)\n"
+        "            self._move_part(self._move)\n",
         CRASHES,
     ),
     Mutant(

@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.engines import virtual_time
 from tests.examples import share_of
 
 from quorate.errors import StorageFailed
-from quorate.runtime.disk.storage import LoggedStorage
+from quorate.runtime.disk.storage import SLICE, SMALL_SLICE, SMALL_SLICE_BYTES, LoggedStorage
 from quorate.runtime.host import Journal
 from quorate.runtime.ports import Background, Files, Table
 from quorate.runtime.real.files import RealFiles
@@ -199,6 +200,58 @@ def test_a_power_cut_before_the_table_has_the_changes_loses_none() -> None:
         assert [key for key, value in written.items() if storage.get(key) != value] == []
 
     asyncio.run(run())
+
+
+class SlowDisk(AtOnce):
+    """Table writes that take 10 ms each. `events` gets the number of changes in each."""
+
+    def __init__(self) -> None:
+        self.events: list[int] = []
+
+    def start(self, done: Callable[..., None], function: Callable[..., object], *a: object) -> None:
+        self.events.append(len(a[0]))
+        asyncio.get_running_loop().call_later(0.01, super().start, done, function, *a)
+
+
+def move_beside_writes(count: int, size: int, written_size: int | None) -> list[int]:
+    """Move `count` values, beside a write every 10 ms. Return the events, with 0 for a write."""
+    disk, files = SlowDisk(), VirtualFiles()
+
+    async def run(_: object) -> None:
+        table = VirtualTable(files, TABLE)
+        # Without writes, the timer begins the move.
+        room = count * size if written_size else 1 << 30
+        life = Life(files, lambda: table, recent_bytes=room, table_background=disk)
+        keys = [b"\0\0%05d" % number for number in range(count)]
+        await life.write([(key, bytes(size)) for key in keys])
+        while table.get(keys[-1]) is None:
+            await asyncio.sleep(0.01 if written_size else 1)
+            if written_size:
+                disk.events.append(0)
+                await life.write([(b"\0\1", bytes(written_size))])
+        assert all(map(table.get, keys))
+        life.close()
+
+    virtual_time.run(run)
+    return disk.events
+
+
+@pytest.mark.parametrize(
+    ("count", "size", "largest"), [(2_000, 200, SMALL_SLICE), (20, SMALL_SLICE_BYTES // 2, 2)]
+)
+def test_a_move_leaves_most_of_the_disk_to_single_writes(
+    count: int, size: int, largest: int
+) -> None:
+    events = move_beside_writes(count, size, written_size=10)
+    assert max(events) == largest
+    assert events.count(0) >= 4 * (count // largest - 1)
+
+
+@pytest.mark.parametrize("written_size", [None, 100_000])
+def test_a_move_hurries_if_nobody_writes_or_the_next_is_soon_due(written_size: int | None) -> None:
+    events = move_beside_writes(2 * SLICE, 100, written_size)
+    assert max(events) == SLICE
+    assert len(events) - events.count(0) <= 4
 
 
 def test_a_reader_can_wait_until_a_value_is_durable() -> None:

@@ -1,9 +1,9 @@
 """The key-value storage of a node for the data of maps, durable through the node's log.
 
 A write becomes an entry of the log, so it shares the sync with Raft's entries. Recent changes stay
-in memory, and later move to the table on disk in large parts, sorted by key. Invariant: an entry
-has the new values of keys, not operations on them. So entries may be replayed again, if all later
-ones follow.
+in memory, and later move to the table on disk in parts, sorted by key. Invariant: an entry has the
+new values of keys, not operations on them. So entries may be replayed again, if all later ones
+follow.
 """
 
 from __future__ import annotations
@@ -33,6 +33,14 @@ then."""
 SLICE: Final = 2_000
 """The maximum number of changes per transaction. The event loop waits while they are handed
 over."""
+SMALL_SLICE: Final = 200
+SMALL_SLICE_BYTES: Final = 128 * 1024
+"""The limits of a transaction beside running writes, whose syncs wait behind its pages."""
+PAUSE: Final = 4
+"""After such a transaction, the writes have the disk for this many times as long as it took."""
+PAUSE_SECONDS_MAX: Final = 0.25
+IDLE_SECONDS: Final = 1.0
+"""After this long without a write, a move has nobody to make way for."""
 _SKIPPED_MAX: Final = 64
 """The pages of a scan grow up to this size while deleted keys fill them."""
 _TERM: Final = 1
@@ -109,6 +117,33 @@ Recent: TypeAlias = dict[bytes, _Part]
 """The recent changes by prefix."""
 
 
+class _Move:
+    """The progress of the changes that are moving to the table: those up to the entry `upto`."""
+
+    def __init__(self, changes: Recent, upto: int) -> None:
+        self.upto = upto
+        self.is_urgent = False
+        self._rest = _in_order(changes)
+        self._count = sum(len(part.rows) for part in changes.values())
+        self._taken = 0
+
+    @property
+    def share(self) -> float:
+        """How much was taken, from 0 to 1."""
+        return self._taken / self._count
+
+    def take(self, *, small: bool) -> list[Change]:
+        """Return the changes of the next transaction."""
+        part: list[Change] = []
+        size = 0
+        for change in islice(self._rest, SMALL_SLICE if small else SLICE):
+            part.append(change)
+            if small and (size := size + len(change[1] or b"")) >= SMALL_SLICE_BYTES:
+                break
+        self._taken += len(part)
+        return part
+
+
 class LoggedStorage(Storage):
     """The storage of a node. `recovered` has the entries of `group` that the log still has."""
 
@@ -135,6 +170,8 @@ class LoggedStorage(Storage):
         self._timer: asyncio.TimerHandle | None = None
         self._recent: Recent = {}
         self._moving: Recent = {}
+        self._move: _Move | None = None
+        self._written_at = -IDLE_SECONDS
         self._bytes = 0
         self._unsynced: dict[bytes, int] = {}
         self._waiting: dict[int, list[Callable[[], None]]] = {}
@@ -151,7 +188,7 @@ class LoggedStorage(Storage):
     def open(self) -> None:
         """Open the table. Raises StorageError."""
         self._table = self._open_table()
-        self._journal.on_pinned[self._group] = self._begin_move
+        self._journal.on_pinned[self._group] = self._free_log
         if self._recent:
             self._schedule_move()
 
@@ -241,6 +278,7 @@ class LoggedStorage(Storage):
             return
         self._index += 1
         index = self._index
+        self._written_at = asyncio.get_running_loop().time()
         self._remember(changes)
         for key, _ in changes:
             self._unsynced[key] = index
@@ -351,20 +389,36 @@ class LoggedStorage(Storage):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._moving or not self._recent or self._closed:
-            return
-        self._moving, self._recent = self._recent, {}
-        self._bytes = 0
-        changes = _in_order(self._moving)
-        self._move(list(islice(changes, SLICE)), changes, self._index)
+        if self._move is not None:
+            self._move.is_urgent = True  # the next one is due
+        elif self._recent and not self._closed:
+            self._moving, self._recent = self._recent, {}
+            self._bytes = 0
+            self._move = _Move(self._moving, self._index)
+            self._move_part(self._move)
 
-    def _move(self, part: list[Change], rest: Iterator[Change], upto: int) -> None:
+    def _free_log(self) -> None:
+        self._begin_move()
+        if self._move is not None:
+            self._move.is_urgent = True
+
+    def _makes_way(self, move: _Move) -> bool:
+        """Return whether a move can go slowly, and still end before the next one is half due."""
+        is_idle = asyncio.get_running_loop().time() - self._written_at >= IDLE_SECONDS
+        is_behind = 2 * self._bytes > move.share * self._recent_bytes + SMALL_SLICE_BYTES
+        return not (move.is_urgent or is_idle or is_behind)
+
+    def _move_part(self, move: _Move) -> None:
         """Write one part of the changes to the table, and then the next.
 
         The table may get a change before the log has synced it. That is safe, since the log repeats
         it.
         """
+        if self._closed:
+            return
         assert self._table is not None
+        loop = asyncio.get_running_loop()
+        began = loop.time()
 
         def moved(_: object, error: BaseException | None) -> None:
             if self._closed:
@@ -375,14 +429,18 @@ class LoggedStorage(Storage):
             elif error is not None:
                 if not (isinstance(error, TableDamaged) and self.on_damage(error)):
                     self._on_fatal(error)
-            elif following := list(islice(rest, SLICE)):
-                self._move(following, rest, upto)
+            elif move.share == 1:
+                self._finish_move(move.upto)
+            elif self._makes_way(move):
+                pause = min(PAUSE * (loop.time() - began), PAUSE_SECONDS_MAX)
+                loop.call_later(pause, self._move_part, move)
             else:
-                self._finish_move(upto)
+                self._move_part(move)
 
-        self._background.start(moved, self._table.write, part)
+        self._background.start(moved, self._table.write, move.take(small=self._makes_way(move)))
 
     def _cancel_move(self) -> None:
+        self._move = None
         for prefix, part in self._recent.items():
             self._moving.setdefault(prefix, _Part()).rows.update(part.rows)
         self._recent, self._moving = self._moving, {}
@@ -390,7 +448,7 @@ class LoggedStorage(Storage):
 
     def _finish_move(self, upto: int) -> None:
         """Allow the log to delete the entries up to here."""
-        self._moving = {}
+        self._moving, self._move = {}, None
         self._journal.replace(self._group, upto, _TERM)
         if self._recent and self._timer is None:
             self._schedule_move()
