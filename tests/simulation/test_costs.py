@@ -122,7 +122,7 @@ COSTS: dict[Operation, Cost] = {
     get: Cost(0.0, 4.0, 49, 0.0, 7),
     lock: Cost(4.0, 8.1, 948, 0.0, 21),
     queue: Cost(6.1, 20.3, 2_290, 0.0, 46),
-    map_put: Cost(2.4, 4.7, 462, 0.0, 8),
+    map_put: Cost(2.2, 4.55, 454, 0.0, 8),
     map_get: Cost(0.0, 4.0, 69, 0.0, 7),
     serial_map_put: Cost(2.0, 6.1, 1_020, 0.0, 9),
     sql_insert: Cost(2.0, 4.0, 395, 0.2, 11),

@@ -47,12 +47,12 @@ class ClusterTime:
     @property
     def now_ms(self) -> int:
         """The time by most of the clocks heard so far. Of two, the earlier."""
-        return min(medians(self._readings().values())[0], medians(self._fresh().values())[0])
+        return min(self._medians(0))
 
     @property
     def stamp_ms(self) -> int:
         """The time to write on new data, from which its age counts. Of two clocks, the later."""
-        return max(medians(self._readings().values())[1], medians(self._fresh().values())[1])
+        return max(self._medians(1))
 
     @property
     def passed_ms(self) -> int:
@@ -89,6 +89,8 @@ class ClusterTime:
     def complaint(self) -> str:
         """Return what is wrong with this node's clock; empty if it agrees with most others."""
         readings = self._readings()
+        if max(readings.values()) - min(readings.values()) <= CLOCK_SKEW_MS:
+            return ""  # each put of a map asks
         for sign, way in ((1, "ahead of"), (-1, "behind")):
             differences = (sign * (readings[self._node] - each) for each in readings.values())
             far = [difference for difference in differences if difference > CLOCK_SKEW_MS]
@@ -100,6 +102,12 @@ class ClusterTime:
                 )
         return ""
 
+    def _medians(self, which: int) -> tuple[int, int]:
+        """Return the lower (0) or upper (1) median of all readings, and of the fresh ones."""
+        readings = self._readings()
+        fresh = self._without_silent(readings)
+        return medians(readings.values())[which], medians(fresh.values())[which]
+
     def _readings(self) -> dict[int, int]:
         passed = self._monotonic_ms()
         readings = {node: begin + passed for node, begin in self._begins.items()}
@@ -110,9 +118,11 @@ class ClusterTime:
 
     def _fresh(self) -> dict[int, int]:
         """Return the readings without those of the nodes that have fallen silent."""
-        oldest = self._monotonic_ms() - FRESH_MS
-        readings = self._readings().items()
-        return {node: at for node, at in readings if self._told_at.get(node, oldest) >= oldest}
+        return self._without_silent(self._readings())
+
+    def _without_silent(self, readings: dict[int, int]) -> dict[int, int]:
+        oldest, told_at = self._monotonic_ms() - FRESH_MS, self._told_at
+        return {node: at for node, at in readings.items() if told_at.get(node, oldest) >= oldest}
 
     def _note_step(self, node: int, former: int | None, begin: int) -> None:
         if former is not None and begin > former + CLOCK_SKEW_MS:

@@ -17,6 +17,7 @@ from typing import Final, Protocol
 from quorate.dht.messages import Copy, Decision, Message, Reply, Request
 from quorate.dht.server.replica import Listed, Replica
 from quorate.hosting.peers import Peers
+from quorate.protocol.leaderless import OtherView, Store, Stored
 from quorate.protocol.placement.table import Owners
 from quorate.runtime.concurrency.tasks import result_of
 from quorate.runtime.ports import Clock
@@ -29,7 +30,14 @@ HOLD_SECONDS: Final = 0.02
 """How long writes gather for an owner that no quorum needs, to share a frame and a sync."""
 QUICK_NS: Final = 5_000_000
 EAGER_NS: Final = 2 * SECOND
-"""After a write that was not `QUICK_NS`, all owners get writes at once for so long."""
+SLOW_WRITES: Final = 8
+"""After this many writes in a row that were not `QUICK_NS`, all owners get writes at once for
+`EAGER_NS`; also after one that took `HOLD_SECONDS`. A few slow ones are usually a busy machine,
+which more work would not help."""
+BUNDLE_BYTES: Final = 4096
+"""Held writes up to this size share a request, and so a log entry, a sync and a reply."""
+BUNDLES_MAX: Final = 64
+"""How many such requests may wait for their reply. Older ones count as lost."""
 RPC_TIMEOUT_NS: Final = 2 * SECOND
 """How long `ask` waits for the reply of one owner."""
 PAUSED_NS_MAX: Final = 60 * SECOND
@@ -105,6 +113,9 @@ class PeerRequests:
         """By node: when it was asked last."""
         self._held: list[tuple[int, Request]] = []
         self._holding: asyncio.TimerHandle | None = None
+        self._bundles: dict[int, list[int]] = {}
+        """By the number of a shared request: the operation of each of its records."""
+        self._slow_writes = 0
         self._eager_until = 0
         self.on_recovered: Callable[[int], None] = lambda _: None
         """Called when a silent node replies again."""
@@ -187,15 +198,19 @@ class PeerRequests:
         if node == self.node:
             self._replica.receive(request, self._on_own_reply)
             return
-        now = self.now()
+        if self._note_sending(node, request, self.now()):
+            self._post(node, request)
+
+    def _note_sending(self, node: int, request: Request, now: int) -> bool:
+        """Record that a request leaves now. Return False if it is in flight already."""
         if (running := self._running.get(request.operation)) is not None:
             last = running.asked.get(node)
             if last is not None and self._is_on_its_way(node, now - last[1]) and last[0] == request:
-                return
+                return False
             running.asked[node] = request, now
         self._asked[node] = now
         self._silent_since.setdefault(node, now)
-        self._post(node, request)
+        return True
 
     def spare_owners(self, owners: Owners, at: int) -> Sequence[int]:
         """Return the owners that may get a quorum write later. None, unless all goes quickly."""
@@ -211,13 +226,35 @@ class PeerRequests:
 
     def note_quorum(self, begun: int) -> None:
         """Note that a write has its quorum. If it was slow, the spare owner may be the faster."""
-        if (now := self.now()) - begun > QUICK_NS:
+        now = self.now()
+        self._slow_writes = self._slow_writes + 1 if now - begun > QUICK_NS else 0
+        if self._slow_writes >= SLOW_WRITES or now - begun > HOLD_SECONDS * SECOND:
             self._eager_until = now + EAGER_NS
 
     def _send_held(self) -> None:
         held, self._held, self._holding = self._held, [], None
+        now = self.now()
+        bundles: dict[tuple[int, int], dict[bytes, Store]] = {}
         for node, request in held:
-            self.send(node, request)
+            if not self._note_sending(node, request, now):
+                continue
+            if isinstance(request, Store) and _is_small(request):
+                bundle = bundles.setdefault((node, request.epoch), {})
+                # An owner does not compare two records of one key in the same request.
+                if bundle.setdefault(request.records[0][0], request) is request:
+                    continue
+            self._post(node, request)
+        for (node, epoch), bundle in bundles.items():
+            self._post(node, self._bundled(epoch, list(bundle.values())))
+
+    def _bundled(self, epoch: int, writes: list[Store]) -> Store:
+        if len(writes) == 1:
+            return writes[0]
+        self.last += 1
+        self._bundles[self.last] = [each.operation for each in writes]
+        if len(self._bundles) > BUNDLES_MAX:
+            del self._bundles[next(iter(self._bundles))]
+        return Store(self.last, epoch, tuple([each.records[0] for each in writes]))
 
     def tell(self, node: int, decision: Decision) -> None:
         """Send an owner what Paxos decided for a key."""
@@ -235,6 +272,9 @@ class PeerRequests:
         if running is not None:
             running.asked.pop(sender, None)
             running.course.on_reply(self.now() - running.paused, sender, reply)
+        elif (operations := self._bundles.pop(reply.operation, None)) is not None:
+            for each in _unbundled(reply, operations):
+                self.on_reply(sender, each)
 
     def wake(self, operation: int, deadline: int) -> None:
         """Set an operation's deadline: `time_out` is called then. 0 changes nothing."""
@@ -301,6 +341,23 @@ class PeerRequests:
         replies, self._own_replies = self._own_replies, []
         for reply in replies:
             self.on_reply(self.node, reply)
+
+
+def _is_small(write: Store) -> bool:
+    return len(write.records) == 1 and len(write.records[0][1]) <= BUNDLE_BYTES
+
+
+def _unbundled(reply: Reply, operations: list[int]) -> list[Reply]:
+    """Return what the reply to a shared request means for each of its operations."""
+    if isinstance(reply, OtherView):
+        return [OtherView(operation, reply.epoch) for operation in operations]
+    if not isinstance(reply, Stored):
+        return []
+    newer = dict(reply.overtaken)
+    return [
+        Stored(operation, ((0, newer[index]),) if index in newer else ())
+        for index, operation in enumerate(operations)
+    ]
 
 
 async def ask(operations: PeerRequests, node: int, make: Callable[[int], Request]) -> Reply | None:
