@@ -9,6 +9,7 @@ from contextlib import aclosing
 from datetime import UTC, datetime
 from random import Random
 
+import msgspec
 import pytest
 from tests.conformance.cluster import Cluster, until, within
 from tests.seeds import rest_in_soak
@@ -23,7 +24,8 @@ from quorate.simulation.cluster import SimulatedNode
 from quorate.simulation.disk import VirtualFiles
 from quorate.streams.client.outcomes import inspect_all
 from quorate.streams.client.saved_batches import PartitionReader
-from quorate.streams.commands import Append
+from quorate.streams.commands import Append, Code
+from quorate.streams.requests import FetchDone, Fetched, encode_fetched
 from quorate.streams.server import backfill, segments
 from quorate.streams.server.hosted import Streams
 from quorate.streams.server.replica import ShardReplica
@@ -286,6 +288,21 @@ def test_the_files_of_another_segment_get_no_new_index(tmp_path) -> None:
     assert not files.has_only_lost_its_index(other)
     (tmp_path / "1.index").unlink()
     assert files.has_only_lost_its_index(other)
+
+
+@pytest.mark.parametrize(("room", "count"), [(0.5, 1), (1.05, 1), (2, 2), (2.9, 2), (9, 3)])
+def test_a_large_batch_that_will_not_fit_is_not_read(tmp_path, room: float, count: int) -> None:
+    files, size = segments.SegmentFiles(RealFiles(), str(tmp_path)), 3 * segments.BLOCK_BYTES
+    header = batches.header_of(batches.empty_batch(0))
+    large = [batches.at_offset(batches.assemble(header, bytes(size)), at) for at in range(3)]
+    segment = files.append(segments.Segment(1, 0, 0), large, 3)
+    assert files.read(segment, 0, int(room * len(large[0]))) == (b"".join(large[:count]), count)
+
+
+@pytest.mark.parametrize("message", ["", "a message"])
+def test_a_fetch_that_is_encoded_in_parts_is_the_same(message: str) -> None:
+    answer = FetchDone(300, [Fetched(Code.OK, 1, 2**40, 3, bytes(range(256)) * 300, message, 999)])
+    assert b"".join(encode_fetched(answer)) == msgspec.msgpack.encode(answer)
 
 
 def test_a_start_notices_a_segment_that_was_cut() -> None:

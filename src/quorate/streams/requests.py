@@ -6,7 +6,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from quorate.kv.requests import RecoverGroup
+from quorate.kv.requests import RecoverGroup, encode
 from quorate.streams.commands import ClientCommand, Code, Written
 from quorate.streams.topics import (
     BATCH_BYTES_MAX,
@@ -180,6 +180,16 @@ class FetchDone(_Message, frozen=True, tag=522):
     """What each read gives."""
 
     partitions: list[Fetched]
+
+
+def encode_fetched(answer: FetchDone) -> tuple[bytes, memoryview, bytes]:
+    """Return the encoded answer for one partition in three parts, without copying its batches."""
+    (fetched,) = answer.partitions
+    empty = encode(FetchDone(answer.id, [msgspec.structs.replace(fetched, batches=b"")]))
+    end = encode(fetched.message) + encode(fetched.damaged_until)
+    # Empty batches are two bytes. A longer length takes five (bin 32 of MessagePack).
+    head = empty[: -len(end) - 2] + b"\xc6" + len(fetched.batches).to_bytes(4)
+    return head, memoryview(fetched.batches), end
 
 
 class Inspected(_Message, frozen=True, tag=523):

@@ -13,7 +13,12 @@ import pytest
 from tests.codecs.kafka.other_codec import class_of, decode_response, encode_request
 
 from quorate.codecs.kafka import responses
-from quorate.codecs.kafka.frames import RequestHeader, decode_request, encode_response
+from quorate.codecs.kafka.frames import (
+    UNCOPIED_BYTES,
+    RequestHeader,
+    decode_request,
+    encode_response,
+)
 from quorate.codecs.kafka.requests import APIS
 from quorate.codecs.kafka.wire import ELEMENTS_MAX
 
@@ -77,7 +82,7 @@ def test_responses_are_written_as_the_other_codec_does(key: int) -> None:
         if name == "ApiVersions":
             values["error_code"] = 0  # with an error, it is read as version 0
         response = msgspec.convert(values, getattr(responses, f"{name}Response"))
-        frame = encode_response(RequestHeader(key, version, 7, ""), response)
+        frame = b"".join(encode_response(RequestHeader(key, version, 7, ""), response))
         theirs = decode_response(name, version, frame[4:])
         if name != "ApiVersions" or version < 3:  # it leaves out the tags that have their default
             assert bytes(theirs.encode(header=True, framed=True)) == frame
@@ -113,9 +118,24 @@ def test_unknown_tagged_fields_are_skipped() -> None:
     assert decode_request(frame[:-1] + b"\x01\x09\x02ab")[1].states_filter == ["Stable"]
 
 
+@pytest.mark.parametrize("version", [4, 12])
+def test_large_records_are_not_copied_into_their_frame(version: int) -> None:
+    records = [b"a" * UNCOPIED_BYTES, b"small", b"b" * UNCOPIED_BYTES]
+    partitions = [responses.PartitionData(at, records=each) for at, each in enumerate(records)]
+    topic = responses.FetchableTopicResponse("topic", partitions=partitions)
+    header = RequestHeader(1, version, 7, "")
+    parts = encode_response(header, responses.FetchResponse(responses=[topic]))
+    assert parts[1] is records[0]
+    assert parts[3] is records[2]
+    frame = b"".join(parts)
+    assert int.from_bytes(frame[:4]) == len(frame) - 4
+    (theirs,) = decode_response("Fetch", version, frame[4:]).responses
+    assert [bytes(each.records) for each in theirs.partitions] == records
+
+
 def test_only_api_versions_may_have_a_version_that_is_not_offered() -> None:
     header, _ = decode_request(struct.pack(">hhih", 18, 99, 5, -1))
-    frame = encode_response(header, responses.ApiVersionsResponse(35))
+    (frame,) = encode_response(header, responses.ApiVersionsResponse(35))
     assert decode_response("ApiVersions", 0, frame[4:]).error_code == 35
     for key, version in ((3, 99), (3, -1), (999, 0)):
         with pytest.raises(ValueError, match="not supported"):

@@ -8,6 +8,8 @@ from typing import Final, NamedTuple
 from quorate.codecs.kafka.requests import APIS, ApiVersionsRequest
 from quorate.codecs.kafka.wire import Reader, Writable, Writer
 
+UNCOPIED_BYTES: Final = 64 * 1024
+"""Records of this size are sent as they are, and not copied into their frame."""
 SIZE_BYTES: Final = 4
 """Each frame follows its size."""
 API_VERSIONS: Final = 18
@@ -46,8 +48,8 @@ def decode_request(frame: bytes) -> tuple[RequestHeader, object]:
     return header, wire.struct(api.read)
 
 
-def encode_response(header: RequestHeader, response: Writable) -> bytes:
-    """Return the frame that answers a request, with its size."""
+def encode_response(header: RequestHeader, response: Writable) -> list[bytes]:
+    """Return the frame that answers a request, with its size, in parts that are to be sent."""
     version = header.version if header.is_offered else 0
     wire = Writer(version, is_flexible=version >= APIS[header.key].first_flexible)
     wire.int32(0)
@@ -56,8 +58,16 @@ def encode_response(header: RequestHeader, response: Writable) -> bytes:
     if wire.is_flexible and header.key != API_VERSIONS:
         wire.int8(0)
     wire.struct(response)
-    wire.parts[0] = (sum(map(len, wire.parts)) - SIZE_BYTES).to_bytes(SIZE_BYTES)
-    return b"".join(wire.parts)
+    size = sum(map(len, wire.parts))
+    wire.parts[0] = (size - SIZE_BYTES).to_bytes(SIZE_BYTES)
+    if size < UNCOPIED_BYTES:
+        return [b"".join(wire.parts)]
+    parts, first = [], 0
+    for at, part in enumerate(wire.parts):
+        if len(part) >= UNCOPIED_BYTES:
+            parts += [b"".join(wire.parts[first:at]), part]
+            first = at + 1
+    return [part for part in (*parts, b"".join(wire.parts[first:])) if part]
 
 
 def subscribed_topics(metadata: bytes) -> list[str]:

@@ -39,6 +39,7 @@ from quorate.streams.requests import (
     DeleteTopic,
     DescribeTopics,
     Fetch,
+    FetchDone,
     Inspect,
     RecoverShard,
     ShardRequest,
@@ -46,6 +47,7 @@ from quorate.streams.requests import (
     TopicRequest,
     TopicsDescribed,
     Write,
+    encode_fetched,
 )
 from quorate.streams.server.catalog import Catalog
 from quorate.streams.server.lag import lag_metrics
@@ -62,6 +64,7 @@ from quorate.streams.server.messages import (
 from quorate.streams.server.recovery import Seed, ShardFiles, write_seed
 from quorate.streams.server.replica import ShardReplica
 from quorate.streams.server.rights import check_recovery, check_request, may_use
+from quorate.streams.server.segments import BLOCK_BYTES
 from quorate.streams.server.space import Space
 
 FULL: Final = "its disk is too full for messages"
@@ -179,6 +182,13 @@ class Streams(GroupService[ShardReplica]):
             return {"action": f"{verb} topic", "name": request.name}
         if isinstance(request, RecoverShard) and request.force:
             return {"action": "recover shard", "name": request.name}
+        return None
+
+    def encode(self, response: object) -> tuple[bytes, memoryview, bytes] | None:
+        """Send the large batches of a single partition without copying them."""
+        if isinstance(response, FetchDone) and len(response.partitions) == 1:
+            is_large = len(response.partitions[0].batches) >= BLOCK_BYTES
+            return encode_fetched(response) if is_large else None
         return None
 
     def adds_data(self, request: StreamRequest) -> bool:

@@ -129,7 +129,9 @@ class SegmentFiles:
         try:
             with closing(self._files.open(self.paths(segment.number)[0])) as log:
                 for block in self._index(segment, offset):
-                    if parts and size >= max_bytes:
+                    # A large block is mostly one batch, which is of no use unless all of it fits.
+                    needed = block.size if block.size >= 2 * BLOCK_BYTES else 1
+                    if parts and size + needed > max_bytes:
                         return b"".join(parts), reached
                     data = log.read(block.position, block.size)
                     if google_crc32c.value(data) != block.checksum:
