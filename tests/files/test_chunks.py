@@ -8,12 +8,14 @@ import shutil
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from quorate.errors import DiskFull, TableDamaged
 from quorate.files.checksums import are_right, sums_of
+from quorate.files.entries import BLOCK_BYTES
 from quorate.files.memory import InlineBackground, MemoryTable
 from quorate.files.requests import PIECE_BYTES as PIECE
 from quorate.files.requests import (
@@ -25,7 +27,7 @@ from quorate.files.requests import (
     WriteChunk,
 )
 from quorate.files.server.chunk_store import ChunkStore, Claim, DiskChunks, MemoryChunks, Row
-from quorate.files.server.service import FileService, Tell
+from quorate.files.server.service import QUICK_READ_NS, THREAD_READS_NS, FileService, Tell
 from quorate.files.server.watched_table import WatchedTable
 from quorate.kv.commands import RefusalCode
 from quorate.kv.requests import Failed
@@ -85,6 +87,34 @@ def test_pieces_may_arrive_in_any_order_and_twice(store: ChunkStore, seed: int) 
         assert await ask(service, write(last, DATA[last:], ends=True)) == ChunkWritten(1)
         for offset in (*offsets, last):
             assert await read(service, offset, PIECE) == DATA[offset : offset + PIECE]
+
+    asyncio.run(run())
+
+
+def test_a_small_chunk_is_read_without_a_thread_unless_the_disk_is_slow(store: ChunkStore) -> None:
+    class Reader(InlineBackground):
+        calls = 0
+
+        def start(self, *arguments: Any) -> None:
+            self.calls += 1
+            super().start(*arguments)
+
+    now = step = 0
+
+    def monotonic() -> int:
+        nonlocal now
+        return (now := now + step)
+
+    async def run() -> None:
+        nonlocal now, step
+        reader, clock, calls = Reader(), SimpleNamespace(monotonic=monotonic), []
+        service = FileService(store, lambda x: reader if "read" in x else InlineBackground(), clock)
+        await ask(service, write(0, b"small", ends=True))
+        for pause, step in ((0, 1), (0, QUICK_READ_NS + 1), (0, 1), (THREAD_READS_NS, 1)):  # noqa: B007  the clock uses it
+            now += pause
+            assert await read(service, 0, BLOCK_BYTES) == b"small"
+            calls.append(reader.calls)
+        assert calls == [0, 0, 1, 1]
 
     asyncio.run(run())
 

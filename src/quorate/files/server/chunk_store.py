@@ -180,6 +180,15 @@ class ChunkStore(abc.ABC):
         self._chunk_count += len(added)
         self._damaged.difference_update([_key(file, chunk) for file, chunk, _ in rows])
 
+    def read_small(self, file: bytes, chunk: int) -> tuple[bytes, bytes] | None:
+        """Return a whole chunk and its checksum if the table has both, else None."""
+        key = _key(file, chunk)
+        encoded = self._table.get(key)
+        if encoded is None or (row := _decode(encoded)).data is None:
+            return None
+        data = self._table.get(_data_key(key))
+        return None if data is None else (data[: row.size], row.sums)
+
     def read(self, file: bytes, chunk: int, offset: int, size: int) -> tuple[bytes, bytes] | None:
         """Return some blocks and their checksums, or None if this node does not have the chunk.
 

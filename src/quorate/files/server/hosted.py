@@ -469,7 +469,8 @@ class Files(Service):
                 "after a restore, stop the node and move the old %s directory here",
                 *(path, count, self._directory, FILES),
             )
-        self._store, self._service = store, FileService(store, self._ports.background)
+        self._store = store
+        self._service = FileService(store, self._ports.background, self._ports.clock)
         self._service.on_damage = self._damaged
         self._service.copies = lambda: self.host.replication.copies
         self._service.shrink()

@@ -7,12 +7,13 @@ checksums. Small files share the syncs of their rows.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Final, TypeAlias
 
 import msgspec
 
-from quorate.errors import QuorateError, StorageFailed, TableDamaged
+from quorate.errors import QuorateError, StorageError, StorageFailed, TableDamaged
 from quorate.files.checksums import are_right
 from quorate.files.entries import BLOCK_BYTES
 from quorate.files.requests import (
@@ -31,13 +32,17 @@ from quorate.kv.commands import Refusal, RefusalCode
 from quorate.kv.refusals import refusal_of
 from quorate.kv.requests import Failed
 from quorate.runtime.disk.disk_errors import lacks_resources
-from quorate.runtime.ports import Background
+from quorate.runtime.ports import Background, Clock
 
 DAMAGED: Final = Refusal(
     RefusalCode.UNAVAILABLE, "a piece of a file was corrupted in transit: send it again"
 )
 SYNC_THREADS: Final = 4
 """Syncs that wait at the same time share a commit of the file system's journal."""
+QUICK_READ_NS: Final = 2_000_000
+THREAD_READS_NS: Final = 200_000_000
+"""The event loop reads small chunks itself, since the switch to a thread takes longer than a read
+from the page cache. After a read that was not quick, the thread does them for this long."""
 GIVEN_UP: Final = StorageFailed("the upload of the file was aborted")
 ABSENT: Final = Refusal(RefusalCode.UNAVAILABLE, "this node does not have the chunk")
 
@@ -68,10 +73,17 @@ class _Unfinished(msgspec.Struct, eq=False):
 
 
 class FileService:
-    """The chunks of one node. `new_thread` creates a thread by its name."""
+    """The chunks of one node. `new_thread` creates a thread by its name.
 
-    def __init__(self, store: ChunkStore, new_thread: Callable[[str], Background]) -> None:
+    Without a `clock`, a thread does all reads.
+    """
+
+    def __init__(
+        self, store: ChunkStore, new_thread: Callable[[str], Background], clock: Clock | None = None
+    ) -> None:
         self.store = store
+        self._clock = clock
+        self._slow_until = 0
         self.unpublished: dict[bytes, Claim] = {}
         """What is here of files that no name may have yet, and why it must stay."""
         self.on_hold: Callable[[bytes], None] = lambda _: None
@@ -294,7 +306,23 @@ class FileService:
             else:
                 tell(ChunkBlocks(request.id, memoryview(found[0]), found[1]))
 
-        self.read((request.file, request.chunk), request.offset, request.size, done)
+        if (small := self._read_small(request)) is not None:
+            done(small, None)
+        else:
+            self.read((request.file, request.chunk), request.offset, request.size, done)
+
+    def _read_small(self, request: ReadChunk) -> tuple[bytes, bytes] | None:
+        """Return a chunk that is in the table, or None to leave the request to the thread."""
+        clock, found = self._clock, None
+        if clock is None or request.offset or request.size != BLOCK_BYTES:
+            return None
+        if (began := clock.monotonic()) < self._slow_until:
+            return None
+        with suppress(StorageError):  # the thread meets it too, and reports it
+            found = self.store.read_small(request.file, request.chunk)
+        if (took := clock.monotonic() - began) > QUICK_READ_NS:
+            self._slow_until = began + took + THREAD_READS_NS
+        return found
 
 
 def _answer(request: int, tell: Tell, error: BaseException | None, copies: int = 0) -> None:

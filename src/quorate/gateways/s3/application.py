@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import secrets
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime
 from http import HTTPStatus
+from random import Random
 from typing import Final
 from urllib.parse import unquote_plus
 
@@ -53,10 +53,11 @@ class Application:
         self.callers = callers
         self.hosts = hosts
         self.calendar = calendar
+        self._chance = Random()  # noqa: S311  request ids are no secrets, and need no system call
 
     async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer a request, also if it fails."""
-        common = {REQUEST_ID: secrets.token_hex(8).upper()}
+        common = {REQUEST_ID: f"{self._chance.getrandbits(64):016X}"}
         origin = audit.enter(
             "s3", request.transport and request.transport.get_extra_info("peername")
         )
@@ -248,7 +249,8 @@ def _parameters_in(query: str) -> list[tuple[str, str]]:
 
 
 def _decoded(text: str) -> str:
-    return unquote_plus(text, errors="surrogateescape") if "%" in text or "+" in text else text
+    plain = text.replace("%2F", "/")  # each signed URL has these
+    return unquote_plus(text, errors="surrogateescape") if "%" in plain or "+" in plain else plain
 
 
 def _all_headers(head: Head) -> CIMultiDictProxy[str]:
@@ -259,8 +261,9 @@ def _all_headers(head: Head) -> CIMultiDictProxy[str]:
     for name, value in head.query:
         if is_header(name) and (query_wins or name not in headers):
             headers[name.lower()] = value
-    kept = (each for each in headers.items() if not each[0].lower().startswith(TRACING))
-    return CIMultiDictProxy(CIMultiDict(kept))
+    for name in [each for each in headers if each.lower().startswith(TRACING)]:
+        headers.popall(name, None)
+    return CIMultiDictProxy(headers)
 
 
 def _response_of(error: S3Error, request: web.BaseRequest, common: dict[str, str]) -> web.Response:

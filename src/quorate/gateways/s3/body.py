@@ -105,7 +105,8 @@ class Body:
                 "InvalidArgument", "x-amz-content-sha256 must be a SHA-256 in lowercase hex"
             )
         for name, value in headers.items():
-            self._expect(name, value, in_url=file is None and name not in request.headers)
+            if name.lower().startswith(PREFIX):
+                self._expect(name, value, in_url=file is None and name not in request.headers)
         for name in filter(None, headers.get("x-amz-trailer", "").split(",")):
             self.sum_up(name.strip().lower().removeprefix(PREFIX))
 

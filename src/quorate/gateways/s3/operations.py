@@ -8,6 +8,7 @@ Only a download may have names that S3 does not know, since links and CDNs add t
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import lru_cache
 from typing import Final, NamedTuple, TypeAlias
 
 from aiohttp import web
@@ -212,6 +213,7 @@ _OF_OBJECTS: Final = (
 """The parameters by which S3 gives something else than the object, in small letters."""
 
 
+@lru_cache(maxsize=64)  # each request asks several times about the same few
 def is_header(parameter: str) -> bool:
     """Return whether a parameter of a URL stands for a header."""
     return parameter.lower().startswith("x-amz-") or parameter.lower() in _IN_QUERY

@@ -33,7 +33,8 @@ SCOPE: Final = re.compile(r"([^/]+)/(\d{8}/[^/]+/[^/]+/aws4_request)")
 """The access key may have slashes nowhere; the rest is date, region and service."""
 TRACING: Final = ("x-amz-cf-", "x-amz-trace-", "x-amz-request-id", "x-amz-id-2")
 """How the headers begin that CDNs and proxies add on the way. They have no effect."""
-_UNRESERVED: Final = re.compile(r"[A-Za-z0-9_.~-]*")
+_PLAIN: Final = re.compile(r"[A-Za-z0-9_.~/-]*")
+"""Text in which at most the slashes need quoting, so that the slow `quote` can be left out."""
 
 
 class Head(NamedTuple):
@@ -209,7 +210,13 @@ def _time_of(text: str) -> datetime:
 
 
 def _quoted(text: str) -> str:
-    return text if _UNRESERVED.fullmatch(text) else quote(text, safe="")
+    return text.replace("/", "%2F") if _PLAIN.fullmatch(text) else quote(text, safe="")
+
+
+def _quoted_path(path: str) -> str:
+    if _PLAIN.fullmatch(path):
+        return path
+    return quote(unquote_to_bytes(path.replace("+", " ")), safe="/")
 
 
 def _canonical(head: Head, signature: Signature) -> str:
@@ -225,7 +232,7 @@ def _canonical(head: Head, signature: Signature) -> str:
     return "\n".join(
         (
             head.method,
-            quote(unquote_to_bytes(head.path.replace("+", " ")), safe="/"),
+            _quoted_path(head.path),
             "&".join(f"{name}={value}" for name, value in query),
             "".join(headers),
             ";".join(signature.signed_headers),
