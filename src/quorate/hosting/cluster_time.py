@@ -47,14 +47,12 @@ class ClusterTime:
     @property
     def now_ms(self) -> int:
         """The time by most of the clocks heard so far. Of two, the earlier."""
-        readings = self._readings()
-        return min(medians(readings.values())[0], medians(self._fresh(readings).values())[0])
+        return min(self._medians(0))
 
     @property
     def stamp_ms(self) -> int:
         """The time to write on new data, from which its age counts. Of two clocks, the later."""
-        readings = self._readings()
-        return max(medians(readings.values())[1], medians(self._fresh(readings).values())[1])
+        return max(self._medians(1))
 
     @property
     def passed_ms(self) -> int:
@@ -62,7 +60,7 @@ class ClusterTime:
 
         It is 0, so that nothing has expired, unless this node has just heard such a majority.
         """
-        readings, now = self._fresh(self._readings()), self._monotonic_ms()
+        readings, now = self._fresh(), self._monotonic_ms()
         if len(readings) > 1:
             # Another clock may have been corrected in the same moment, without word of it yet.
             for node, (begin, until) in self._before_step.items():
@@ -84,13 +82,15 @@ class ClusterTime:
 
     def ahead_ms(self) -> dict[int, int]:
         """Return how far each node's clock is ahead of `now_ms`. Negative means behind."""
-        readings = self._fresh(self._readings())
+        readings = self._fresh()
         now_ms = medians(readings.values())[0]
         return {node: reading - now_ms for node, reading in readings.items()}
 
     def complaint(self) -> str:
         """Return what is wrong with this node's clock; empty if it agrees with most others."""
         readings = self._readings()
+        if max(readings.values()) - min(readings.values()) <= CLOCK_SKEW_MS:
+            return ""  # each put of a map asks
         for sign, way in ((1, "ahead of"), (-1, "behind")):
             differences = (sign * (readings[self._node] - each) for each in readings.values())
             far = [difference for difference in differences if difference > CLOCK_SKEW_MS]
@@ -102,6 +102,12 @@ class ClusterTime:
                 )
         return ""
 
+    def _medians(self, which: int) -> tuple[int, int]:
+        """Return the lower (0) or upper (1) median of all readings, and of the fresh ones."""
+        readings = self._readings()
+        fresh = self._without_silent(readings)
+        return medians(readings.values())[which], medians(fresh.values())[which]
+
     def _readings(self) -> dict[int, int]:
         passed = self._monotonic_ms()
         readings = {node: begin + passed for node, begin in self._begins.items()}
@@ -110,10 +116,12 @@ class ClusterTime:
         self._own_begin = readings[self._node] - passed
         return readings
 
-    def _fresh(self, readings: dict[int, int]) -> dict[int, int]:
+    def _fresh(self) -> dict[int, int]:
         """Return the readings without those of the nodes that have fallen silent."""
-        oldest = self._monotonic_ms() - FRESH_MS
-        told_at = self._told_at
+        return self._without_silent(self._readings())
+
+    def _without_silent(self, readings: dict[int, int]) -> dict[int, int]:
+        oldest, told_at = self._monotonic_ms() - FRESH_MS, self._told_at
         return {node: at for node, at in readings.items() if told_at.get(node, oldest) >= oldest}
 
     def _note_step(self, node: int, former: int | None, begin: int) -> None:
