@@ -399,6 +399,9 @@ def _body(method: Function, owner: str, decorators: set[str], returns: str) -> I
         ", goes_on=may_write(sql)" if (owner, called) == ("SyncDatabase", "execute") else goes_on
     )
     kind = re.split(r"\W", returns)[0]
+    if (owner, called) == ("SyncDatabase", "execute"):
+        yield "        if (found := self._read_locally(sql, parameters)) is not None:"
+        yield "            return found"
     if kind in LOADED_WHEN_USED and HOMES[kind] != HOMES[owner]:
         made = target if "property" in decorators else f"self._portal.{run}({work})"
         module = HOMES[kind].removeprefix("client.")

@@ -15,6 +15,7 @@ from types import ModuleType
 from typing import Final
 
 ALIASES: Final = {
+    "quorate.sql.asgi": "quorate.drivers.asgi",
     "quorate.sql.dbapi": "quorate.drivers.dbapi",
     "quorate.sql.django": "quorate.drivers.django",
     "quorate.sql.peewee": "quorate.drivers.peewee",

@@ -52,6 +52,7 @@ from quorate.recipes.locks import Lock, ReadLock, ReentrantLock, Semaphore, Writ
 from quorate.recipes.queues import BACKOFF_SECONDS, TRIES, Queue
 from quorate.recipes.registry import Registry
 from quorate.recipes.turns import LocalTurns
+from quorate.runtime.concurrency.observations import OF_PROCESS, Observations
 from quorate.runtime.concurrency.tasks import TaskScope, logged_by
 from quorate.runtime.interpreter.callbacks import finished, refuse_generator, refuse_unstarted
 from quorate.runtime.interpreter.process_bound import OwningProcess
@@ -78,6 +79,7 @@ if TYPE_CHECKING:  # a program loads an engine, maps, databases or files when it
     from quorate.files.client.chunk_router import ChunkRouter
     from quorate.files.objects.files import ObjectFiles
     from quorate.sql.client.router import SqlRouter
+    from quorate.sql.local_replica.follower import LocalReplica
     from quorate.streams.client.broker import Broker
     from quorate.streams.kafka.address import KafkaAddress
 
@@ -165,6 +167,8 @@ class AsyncClient:
         self._timeout = timeout
         self._maps: lazy.MapClient | None = None
         self._databases: SqlRouter | None = None
+        self._replicas: dict[str, LocalReplica] = {}
+        self._observations = Observations() if simulated else OF_PROCESS
         self._chunks: ChunkRouter | None = None
         self._files: lazy.Files | None = None
         self._transactions: lazy.Transactions | None = None
@@ -363,14 +367,33 @@ class AsyncClient:
         """
         return await self.maps.list()
 
-    def database(self, name: str) -> lazy.Database:
+    def database(self, name: str, *, local_replica: bool | int = False) -> lazy.Database:
         """Return a SQL database, kept by several nodes. Its first write creates it.
 
+        With `local_replica`, the client keeps a copy in a temporary file, on which `execute` runs
+        the queries of a `quorate.sql.read_scope`. A number is its limit in bytes, instead of 1 GiB.
         Raises `UnsupportedByEngine` if the engine does not support this.
         """
         from quorate.sql.client.database import Database
 
-        return Database(self._database_router(), self._randomness, name)
+        database = Database(self._database_router(), self._randomness, name)
+        if local_replica:
+            database._replica = self._local_replica(name, local_replica)  # noqa: SLF001  its handles share it
+        return database
+
+    def _local_replica(self, name: str, limit: int) -> LocalReplica | None:
+        from quorate.sql.client.router import ClusterRouter
+        from quorate.sql.local_replica.follower import BYTES_MAX, LocalReplica
+
+        if not isinstance(limit, int) or limit < 0:
+            raise InvalidRequest(f"local_replica must be True or a number of bytes, not {limit!r}")
+        router = self._database_router()
+        if not isinstance(router, ClusterRouter):
+            return None  # the database is in this process already
+        if name not in self._replicas:
+            self._replicas[name] = LocalReplica(router, name, self._ports.clock, self._scope)
+        self._replicas[name].bytes_max = BYTES_MAX if limit is True else limit
+        return self._replicas[name]
 
     async def list_databases(self) -> list[lazy.DatabaseInfo]:
         """Return the SQL databases that the user may read, with their nodes, leaders and sizes.
@@ -638,7 +661,8 @@ class AsyncClient:
             return LocalRouter(store.name, self._ports, timeout=self._timeout)
         from quorate.sql.client.router import ClusterRouter
 
-        router: SqlRouter = self._router_to_nodes("databases", ClusterRouter)
+        router: ClusterRouter = self._router_to_nodes("databases", ClusterRouter)
+        router.observations = self._observations
         return router
 
     @property
@@ -730,8 +754,7 @@ class AsyncClient:
             await self._own_broker.close()
         if self._maps is not None:
             await self._maps.close()
-        if self._databases is not None:
-            await self._databases.close()
+        await self._close_databases()
         if self._znodes is not None:
             await self._znodes.router.close()
         if self._objects is not None and self._files is not None:
@@ -741,6 +764,12 @@ class AsyncClient:
         if self._chunks is not None:
             await self._chunks.close()
         await self._store.close()
+
+    async def _close_databases(self) -> None:
+        for replica in self._replicas.values():
+            replica.close()
+        if self._databases is not None:
+            await self._databases.close()
 
     async def __aenter__(self) -> Self:
         return self

@@ -14,7 +14,7 @@ from quorate.client.portal import Portal, iterate
 from quorate.errors import StatementFailed
 from quorate.runtime.interpreter.callbacks import plain_function
 from quorate.sql.client.database import Database, Transaction, Tries
-from quorate.sql.client.parameters import Given
+from quorate.sql.client.parameters import Given, storable
 from quorate.sql.client.result import Result
 from quorate.sql.client.syntax import QUERIES, verb_of
 from quorate.store.types import ReadConsistency
@@ -42,6 +42,15 @@ class DatabaseBody(Generic[TransactionT]):
     @timeout.setter
     def timeout(self, seconds: float) -> None:
         self._wrapped.timeout = seconds
+
+    def _read_locally(self, sql: str, parameters: Given) -> Result | None:
+        """Return the result of a query, if the local replica has it without a request."""
+        replica = self._wrapped._replica  # noqa: SLF001  it waits for nothing, so it needs no portal
+        # The thread's interrupted write may still be running, and the query has to see it.
+        if replica is None or type(sql) is not str or not self._portal.allows_direct_calls(0):
+            return None
+        rows = replica.read_now(sql, storable(parameters))
+        return None if rows is None else Result(rows)
 
     def batches(
         self,

@@ -469,15 +469,18 @@ class ClientBase(Blocking[AsyncClient]):
         """
         return self._portal.call(self._wrapped.list_maps)
 
-    def database(self, name: str) -> lazy.SyncDatabase:
+    def database(self, name: str, *, local_replica: bool | int = False) -> lazy.SyncDatabase:
         """Return a SQL database, kept by several nodes. Its first write creates it.
 
+        With `local_replica`, the client keeps a copy in a temporary file, on which `execute` runs
+        the queries of a `quorate.sql.read_scope`. A number is its limit in bytes, instead of 1 GiB.
         Raises `UnsupportedByEngine` if the engine does not support this.
         """
         from quorate.client import sync_database
 
         return sync_database.SyncDatabase(
-            self._portal, self._portal.run(lambda: self._wrapped.database(name))
+            self._portal,
+            self._portal.run(lambda: self._wrapped.database(name, local_replica=local_replica)),
         )
 
     def list_databases(self) -> list[lazy.DatabaseInfo]:

@@ -86,6 +86,8 @@ class SyncDatabase(DatabaseBody[SyncTransaction], Blocking[Database]):
         If `sql` has several queries, you get the rows of the last one; `batch` returns each result.
         Queries directly before it with the same columns add their rows, with a FutureWarning.
         """
+        if (found := self._read_locally(sql, parameters)) is not None:
+            return found
         return self._portal.call(
             lambda: self._wrapped.execute(sql, parameters, consistency=consistency),
             goes_on=may_write(sql),

@@ -54,6 +54,7 @@ ARGUMENTS: Final[dict[str, Callable[[str], object]]] = {
     "check_same_thread": asbool,
     "detect_types": int,
     "isolation_level": str,
+    "local_replica": lambda text: int(text) if text.isdigit() and text != "1" else asbool(text),
     "timeout": float,
     "uri": asbool,
 }
@@ -353,14 +354,18 @@ class AsyncConnection(Connection):
         timeout: float | None = None,
         credentials: Credentials | None = None,
         tls: TlsConfig | None = None,
+        local_replica: bool | int = False,
         **named: Any,
     ) -> None:
         with translated():
             url = parse_url(database)
             # Async clients share such data with the others of their event loop.
             is_of_loop = resolve_url(url.store).startswith("memory:") and not url.is_private
-            self._awaiting = (LoopLink if is_of_loop else AwaitingLink)(
-                url, timeout=timeout, credentials=credentials, tls=tls
+            access: dict[str, Any] = {"timeout": timeout, "credentials": credentials, "tls": tls}
+            self._awaiting = (
+                LoopLink(url, **access)
+                if is_of_loop
+                else AwaitingLink(url, local_replica=local_replica, **access)
             )
         super().__init__(database, link=self._awaiting, **named)
 

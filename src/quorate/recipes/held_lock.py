@@ -17,6 +17,7 @@ from quorate.errors import InvalidRequest, LockLost, LockNotHeld, QuorateError
 from quorate.recipes.callers import Caller, asking_task, has_ended
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.leases import RETRY_SECONDS, Hold, SharedLease
+from quorate.runtime.concurrency.observations import OF_PROCESS
 from quorate.runtime.concurrency.tasks import current_owner, shielded
 from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.store.optional import is_lost
@@ -159,6 +160,7 @@ class Tenure:
     def hold(self, name: str) -> HeldLock:
         """Return the hold, which the program gets."""
         held = HeldLock(name, *self.ticket[1:])
+        OF_PROCESS.record()  # a read scope must see what the last holder wrote
         held._tenure = self  # noqa: SLF001  hidden from programs, not from this module
         if isinstance(owner := current_owner(), threading.Thread):
             held.thread = owner

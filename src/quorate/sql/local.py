@@ -106,6 +106,10 @@ class LocalLog:
     def hand_over(self) -> None:
         """Do nothing: there is no other node."""
 
+    def head_of(self, start: int, bytes_max: int) -> int:  # noqa: ARG002  of the protocol
+        """Return `start`: no local replica follows this log."""
+        return start
+
     def load(self, start: int, end: int, done: Callable[[Proposals | None], None]) -> None:
         """Pass the entries from `start` to `end` to `done`, or None if the first one is gone."""
         first = self._recent[0][0] if self._recent else self._index + 1

@@ -134,6 +134,38 @@ class PrivateConnectionId(msgspec.Struct, array_like=True, frozen=True):
     """If it is there, a transaction begins with these statements, and stays open."""
 
 
+class LogPosition(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """An entry of a database's log. Its time tells it from that of a cluster with the same id."""
+
+    cluster: int
+    group: int
+    index: int
+    time_ms: int
+
+
+class EntryEffects(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """What an entry has changed in the schema and the rows, as encoded `Effect`s."""
+
+    index: int
+    time_ms: int
+    effects: list[bytes]
+
+
+class LogTail(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """What a local replica lacks. See `server/reading/log_tail.py`."""
+
+    position: LogPosition
+    """The database's last entry, without its time."""
+    entries: list[EntryEffects] | None
+    """None if the replica needs a new copy."""
+    is_complete: bool
+    """Whether they reach that last entry."""
+    size: int
+    """About how many bytes a new copy has, if one is needed."""
+    functions: tuple[str, ...]
+    """The names of the node's functions from `--sql-function`, in small letters."""
+
+
 class RunStatements(msgspec.Struct, array_like=True, frozen=True, tag=300):
     """Runs statements as one transaction: all take effect, or none does.
 
@@ -161,6 +193,9 @@ class RunStatements(msgspec.Struct, array_like=True, frozen=True, tag=300):
     """It may write only if the database has this group, as in `StatementsRan`. 0: in any."""
     queue_ms: int | None = None
     """Without a `wait`: when it gives up the write lock, so that its client learns that in time."""
+    follows: LogPosition | None = None
+    """In a request without statements: it asks for the `LogTail` after this position. Nodes of
+    earlier releases ignore the field, while a new kind of request would end the connection."""
 
 
 class End(enum.IntEnum):
@@ -225,6 +260,8 @@ class OpenStream(msgspec.Struct, array_like=True, frozen=True, tag=302):
     seconds: float
     """After so long without a row the node answers with an empty part, so that clients know that
     it works."""
+    keeps_position: bool = False
+    """Whether the file is for a local replica, and keeps its position in the log."""
 
 
 class ReadStream(msgspec.Struct, array_like=True, frozen=True, tag=303):
@@ -424,6 +461,8 @@ class StatementsRan(msgspec.Struct, array_like=True, frozen=True, tag=300):
     """Whether the log has the number of the request, so that no copy of it can run."""
     group: int = 0
     """In the answer to a query: the database's group, or `NO_GROUP`. 0 from earlier releases."""
+    tail: LogTail | None = None
+    """For a request that `follows`, if the database exists and has the current format."""
 
 
 class StreamPart(msgspec.Struct, array_like=True, frozen=True, tag=301):

@@ -25,6 +25,13 @@ DEFAULTS: Final[Mapping[str, int]] = MappingProxyType(
         "trusted_schema": 1,
     }
 )
+ONLY_FOR_WRITES: Final = frozenset(
+    (
+        *("analysis_limit", "foreign_keys", "ignore_check_constraints", "legacy_alter_table"),
+        *("query_only", "recursive_triggers"),
+    )
+)
+"""The settings that don't change the result of a query."""
 NO_TRIGGERS: Final = "no_triggers"
 """Among the settings of a statement that fires no trigger, as the write of a blob."""
 PRIVATE_MARK: Final = "private_connection"

@@ -37,6 +37,7 @@ from typing import Any, Final
 
 from quorate.drivers.dbapi.blobs import Blob
 from quorate.drivers.dbapi.connections import LEGACY_TRANSACTION_CONTROL, Connection, Cursor
+from quorate.drivers.scopes import read_scope
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import Credentials
 
@@ -67,6 +68,7 @@ def connect(  # noqa: PLR0913, PLR0917  the arguments of sqlite3.connect
     autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
     credentials: Credentials | None = None,
     tls: TlsConfig | None = None,
+    local_replica: bool | int = False,
 ) -> Any:
     """Return a `Connection` to a database, which is created when it is first used.
 
@@ -74,7 +76,7 @@ def connect(  # noqa: PLR0913, PLR0917  the arguments of sqlite3.connect
     memory:STORE/NAME, or memory: for a private one. `timeout` (seconds) limits the wait for other
     transactions, not the run time of a statement. Raises ProgrammingError for an invalid URL. The
     other arguments are those of `sqlite3.connect`, and of `quorate.Client`. `tls` defaults to
-    QUORATE_TLS_CERTIFICATE, _KEY and _AUTHORITY.
+    QUORATE_TLS_CERTIFICATE, _KEY and _AUTHORITY. `local_replica` is as for `Client.database`.
     """
     if factory is sqlite3.Connection:
         factory = Connection
@@ -82,6 +84,8 @@ def connect(  # noqa: PLR0913, PLR0917  the arguments of sqlite3.connect
         raise NotSupportedError(
             f"{factory.__name__} opens files: derive it from quorate.drivers.dbapi.Connection"
         )
+    # A subclass may have the arguments of an earlier release.
+    newer = {"local_replica": local_replica} if local_replica else {}
     return factory(
         database,
         timeout=timeout,
@@ -93,6 +97,7 @@ def connect(  # noqa: PLR0913, PLR0917  the arguments of sqlite3.connect
         autocommit=autocommit,
         credentials=credentials,
         tls=tls,
+        **newer,
     )
 
 
@@ -133,6 +138,7 @@ __all__ = [
     "connect",
     "converters",
     "paramstyle",
+    "read_scope",
     "register_adapter",
     "register_converter",
     "sqlite_version",

@@ -124,6 +124,7 @@ class Connection:
         autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
         credentials: Credentials | None = None,
         tls: TlsConfig | None = None,
+        local_replica: bool | int = False,
         link: Link | None = None,
     ) -> None:
         del factory, cached_statements, uri  # they have no meaning here
@@ -147,7 +148,11 @@ class Connection:
         try:
             with translated():
                 self._link = link or ThreadLink(
-                    parse_url(database), credentials=credentials, tls=tls, timeout=timeout
+                    parse_url(database),
+                    credentials=credentials,
+                    tls=tls,
+                    timeout=timeout,
+                    local_replica=local_replica,
                 )
             self._link.connection.spool_results()
             self._is_ready = True
@@ -351,6 +356,8 @@ class Connection:
         with self._statement(sql):
             parameters = Binder(sql).bind(given)
             self._report(sql)
+            if (local := self._check().connection.read_now(sql, parameters)) is not None:
+                return local
             try:
                 if streams and self.text_factory is str:  # else any row may make it run again
                     return self._stream(sql, parameters)

@@ -136,6 +136,7 @@ class ThreadLink(Link):
         credentials: Credentials | None = None,
         tls: TlsConfig | None = None,
         timeout: float | None = None,
+        local_replica: bool | int = False,
     ) -> None:
         self._user = object()
         self._client: SharedClient | None = None
@@ -157,8 +158,9 @@ class ThreadLink(Link):
             client = _locked(join)
             self._portal = client.portal
             self.store = client.client.store
+            database = partial(client.client.database, url.name, local_replica=local_replica)
             self.connection = self._portal.run(
-                lambda: DatabaseConnection(client.client.database(url.name), timeout=timeout)
+                lambda: DatabaseConnection(database(), timeout=timeout)
             )
             # If somebody forgets to close a connection, its transaction must not hold up others.
             abandon = self.connection.abandon

@@ -111,6 +111,14 @@ class GroupLog:
         for node in sorted(filter(is_alive, others), key=lambda node: (node < own, node))[:1]:
             self._group.transfer(node)
 
+    def head_of(self, start: int, bytes_max: int) -> int:
+        """Return the last entry up to which those from `start` on fit in `bytes_max`.
+
+        At least one proposal fits, if there is any.
+        """
+        log = self._group.raft.core.log
+        return log.head_of(max(start, log.first_index), bytes_max)
+
     def load(self, start: int, end: int, done: Callable[[Proposals | None], None]) -> None:
         """Pass the entries from `start` to `end` to `done`, or None if the first one is gone."""
         log = self._group.raft.core.log

@@ -51,6 +51,7 @@ from quorate.sql.requests import (
     Parameters,
     Rows,
 )
+from quorate.sql.settings import ONLY_FOR_WRITES
 
 __all__ = ["DatabaseConnection", "Isolation"]
 
@@ -68,6 +69,7 @@ class DatabaseConnection:
 
     def __init__(self, database: Database, *, timeout: float | None = None) -> None:
         self.database = database
+        self._replica = database._replica  # noqa: SLF001  two classes, one idea
         self._channel = Channel(database, database.timeout if timeout is None else max(timeout, 0))
         self._state = state = ClientState(self._channel)
         self._calls = Calls(state)
@@ -171,10 +173,37 @@ class DatabaseConnection:
         async with self._calls.exclusive():
             try:
                 with self._calls.interruptible():
+                    if self._replica and (rows := await self._read_locally(text, parameters)):
+                        return rows
                     return await self._run_one(text, parameters, streams=streams)
             finally:
                 if self._channel.has_temporary:
                     await self._copy_temporary()
+
+    def read_now(self, text: str, parameters: Parameters) -> Rows | None:
+        """Return the result of a query if the local replica has it without a request, or None.
+
+        Any thread may call this.
+        """
+        if self._replica is None or self._calls.mutex.locked() or not self._may_read_locally():
+            return None
+        return self._replica.read_now(text, parameters, self._state.last_row)
+
+    async def _read_locally(self, text: str, parameters: tuple[Parameters, ...]) -> Rows | None:
+        assert self._replica is not None
+        if len(parameters) != 1 or verb_of(text) not in QUERIES or not self._may_read_locally():
+            return None
+        return await self._replica.read(text, parameters[0], self.last_row, patient=True)
+
+    def _may_read_locally(self) -> bool:
+        """Return whether a query would see the latest state, and nothing of this connection."""
+        state = self._state
+        opened = state.transaction
+        if opened is not None and (opened.is_lost or not opened.is_implicit):
+            return False
+        if self._channel.has_temporary or state.defers_keys or state.unread is not None:
+            return False
+        return state.settings.keys() <= ONLY_FOR_WRITES
 
     async def peek(self, query: str, parameters: Parameters = ()) -> Rows:
         """Run a query that is not the user's, so that it fixes no state for the transaction."""

@@ -54,7 +54,8 @@ from quorate.sql.client.saving import save_file, trying_other_nodes
 from quorate.sql.client.sender import Sender, waited_too_long
 from quorate.sql.client.snapshot import DatabaseSnapshot
 from quorate.sql.client.streams import read_parts
-from quorate.sql.client.syntax import CHANGES, verb_of
+from quorate.sql.client.syntax import CHANGES, QUERIES, verb_of
+from quorate.sql.local_replica.follower import LocalReplica
 from quorate.sql.names import check_name, no_database
 from quorate.sql.requests import (
     ANY_GROUP,
@@ -132,6 +133,7 @@ class Database:
         self._router = router
         self._randomness = randomness
         self._sender = Sender(router, randomness, name)
+        self._replica: LocalReplica | None = None
 
     async def execute(
         self,
@@ -146,6 +148,10 @@ class Database:
         Queries directly before it with the same columns add their rows, with a FutureWarning.
         """
         statement = Statement(plain(sql), (storable(parameters),))
+        if self._replica is not None and verb_of(statement.text) in QUERIES:
+            rows = await self._replica.read(statement.text, statement.parameters[0])
+            if rows is not None:
+                return Result(rows)
         return (await self._run((statement,), consistency))[0]
 
     async def executemany(self, sql: str, rows: Iterable[Given]) -> Result:

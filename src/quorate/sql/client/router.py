@@ -18,18 +18,23 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.kv.commands import Refusal, RefusalCode
+from quorate.runtime.concurrency.observations import OF_PROCESS
 from quorate.runtime.ports import Background
 from quorate.sql.client.legacy import is_doubtful
 from quorate.sql.requests import (
     BUSY,
     INTERRUPT,
     PRIVATE_GONE,
+    LogPosition,
+    LogTail,
     RecoverDatabase,
     RowsChanged,
+    RunStatements,
     SqlAnswer,
     SqlRequest,
     StatementsRan,
 )
+from quorate.store.types import ReadConsistency
 
 POLL_SECONDS: Final = 0.05
 """How often all nodes are asked while none answers."""
@@ -160,6 +165,8 @@ class ClusterRouter(SqlRouter):
 
     def __init__(self, pool: NodePool) -> None:
         self.timeout = pool.timeout
+        self.observations = OF_PROCESS
+        """Each request that may write, or show a write, is recorded there when it ends."""
         self._pool = pool
         self._routes: defaultdict[str, LeaderOfDatabase] = defaultdict(LeaderOfDatabase)
         self._cluster = LeaderOf()
@@ -190,6 +197,8 @@ class ClusterRouter(SqlRouter):
             if isinstance(error.__cause__, UnicodeError):
                 raise error.__cause__ from None  # as sqlite3 does
             raise
+        finally:
+            self.observations.record()
         assert isinstance(answer, StatementsRan)
         return answer
 
@@ -201,8 +210,27 @@ class ClusterRouter(SqlRouter):
     async def ask_changes(self, database: str, make: Make) -> RowsChanged:
         """Return the changes that a node tells."""
         answer = await self._pool.call(self._routes[database], make)
+        self.observations.record()
         assert isinstance(answer, RowsChanged)
         return answer
+
+    async def ask_log(
+        self, database: str, known: LogPosition, *, patient: bool = False
+    ) -> LogTail | None:
+        """Return what follows a position in the log, as of now. Raises the errors of `ask`.
+
+        Return None if the database does not exist, or its node or its format is an earlier one.
+        """
+
+        def make(request: int) -> RunStatements:
+            current = ReadConsistency.LINEARIZABLE
+            return RunStatements(
+                request, database, (), current, self.timeout, 0, 0, 0, 0, follows=known
+            )
+
+        answer = await self._pool.call(self._routes[database], make, patient=patient)
+        assert isinstance(answer, StatementsRan)
+        return answer.tail
 
     async def open_line(
         self, database: str, make: Make, *, patient: bool = False
@@ -217,11 +245,15 @@ class ClusterRouter(SqlRouter):
             raise
         finally:
             self._routes[database].leader = route.leader
+            self.observations.record()
         return ClusterStreamLink(pool, route.leader), answer
 
     async def ask_cluster(self, make: Make, *, retry: Retry) -> SqlAnswer:
         """Return the answer of the store's leader."""
-        answer: SqlAnswer = await self._pool.call(self._cluster, make, retry=retry)
+        try:
+            answer: SqlAnswer = await self._pool.call(self._cluster, make, retry=retry)
+        finally:
+            self.observations.record()
         return answer
 
     async def ask_node(self, address: str, make: Make) -> SqlAnswer:
@@ -255,9 +287,12 @@ class ClusterRouter(SqlRouter):
     async def recover(self, database: str, *, force: bool) -> GroupRecovery | None:
         """Ask the node with the best copy."""
         remedy = f"load a backup with quorate database load {database} FILE --replace"
-        return await recover_group(
-            self._pool, RecoverDatabase, database, title=database, remedy=remedy, force=force
-        )
+        try:
+            return await recover_group(
+                self._pool, RecoverDatabase, database, title=database, remedy=remedy, force=force
+            )
+        finally:
+            self.observations.record()
 
     def new_thread(self) -> Background:
         """Return a thread for work on files."""
@@ -267,7 +302,9 @@ class ClusterRouter(SqlRouter):
         """Return another router to the same databases, whose requests may take so long."""
         pool = self._pool.dedicated()
         pool.timeout = seconds
-        return ClusterRouter(pool)
+        router = ClusterRouter(pool)
+        router.observations = self.observations
+        return router
 
     async def ask_all(self, make: Make) -> list[SqlAnswer]:
         """Return the answers of all nodes that can be reached.
@@ -277,6 +314,7 @@ class ClusterRouter(SqlRouter):
         until = self._pool.deadline()
         while True:
             results = (await self._pool.call_all(make, until=until)).values()
+            self.observations.record()  # only now do all nodes know of a drop
             errors = [each for each in results if isinstance(each, QuorateError)]
             for error in errors:
                 if not isinstance(error, Unavailable) or self._pool.is_closed:

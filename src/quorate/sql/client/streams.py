@@ -16,7 +16,7 @@ INTERRUPTED: Final = 9
 """SQLite's code for a statement that was stopped."""
 
 
-async def read_parts(
+async def read_parts(  # noqa: PLR0913  the fields of its request
     router: SqlRouter,
     database: str,
     statement: Statement | None,
@@ -24,6 +24,7 @@ async def read_parts(
     patience: float | None = None,
     *,
     patient: bool = False,
+    keeps_position: bool = False,
 ) -> AsyncGenerator[StreamPart, None]:
     """Give the parts of a query's result, or of the whole database as a file.
 
@@ -35,7 +36,7 @@ async def read_parts(
     seconds = router.timeout / 2
 
     def open_stream(request: int) -> OpenStream:
-        return OpenStream(request, database, statement, consistency, seconds)
+        return OpenStream(request, database, statement, consistency, seconds, keeps_position)
 
     until = _end_of(patience)
     async with _stopping_at(until):

@@ -35,6 +35,7 @@ from quorate.sql.requests import (
     CheckState,
     CopyChecked,
     DatabaseRequest,
+    LogTail,
     OpenStream,
     PinState,
     Reply,
@@ -48,7 +49,8 @@ from quorate.sql.server.copies.checked_copy import CopyDamaged, write_checked
 from quorate.sql.server.copies.comparison import Alone, Comparison, Digests, Voters
 from quorate.sql.server.reading.change_feed import ChangeFeed
 from quorate.sql.server.reading.log_limit import LogLimit
-from quorate.sql.server.reading.readers import Outcome, Query, Readers
+from quorate.sql.server.reading.log_tail import read_tail
+from quorate.sql.server.reading.readers import CLOSED, Outcome, Query, Readers
 from quorate.sql.server.reading.streams import OnCheck, Streams
 from quorate.sql.server.statements.private import PrivateConnection, PrivateConnections
 from quorate.sql.server.writing.executor import Executor
@@ -461,6 +463,8 @@ class DatabaseService:
     def _run(self, request: RunStatements, reply: Reply, owner: object, *, may_write: bool) -> None:
         if request.stops:
             self._stop(request, reply, owner)
+        elif request.follows is not None and not request.statements:
+            self._when_readable(request, reply, partial(self._send_tail, request, reply))
         elif request.private is not None:
             self._run_privately(request, reply, owner, may_write=may_write)
         elif not may_write or all(_seems_to_read(each.text) for each in request.statements):
@@ -473,6 +477,21 @@ class DatabaseService:
                 self._query_ahead(query, reply)
         else:
             self._write(request, reply, owner)
+
+    def _send_tail(self, request: RunStatements, reply: Reply) -> None:
+        def send(tail: LogTail | None) -> None:
+            reply(StatementsRan(request.id, self.applied, b"", group=self._group, tail=tail))
+
+        assert request.follows is not None
+        if self._closed:
+            reply(Failed(request.id, CLOSED))
+        elif self._replica.is_upgraded:
+            replica, log, applied = self._replica, self._log, self.applied
+            read_tail(
+                request.follows, send, replica=replica, log=log, group=self._group, applied=applied
+            )
+        else:
+            send(None)
 
     def _write(
         self,

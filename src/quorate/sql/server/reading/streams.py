@@ -37,7 +37,7 @@ from quorate.sql.requests import (
     encode_rows,
     streams_only_read,
 )
-from quorate.sql.server.applying.replica import copy_to, explained, remove
+from quorate.sql.server.applying.replica import FIND, SAVE, STATE_KEY, copy_to, explained, remove
 from quorate.sql.server.copies.checked_copy import write_checked
 from quorate.sql.server.reading.readers import CLOSED
 from quorate.sql.server.statements.connection import UserConnection
@@ -150,17 +150,22 @@ def _too_large(row: int, size: int) -> LimitExceeded:
 
 
 def read_file(
-    write: Callable[[str], object], copy: str, stop: Event, *, plain: bool = True
+    write: Callable[[str], object],
+    copy: str,
+    stop: Event,
+    *,
+    plain: bool = True,
+    keeps_position: bool = False,
 ) -> Generator[Part]:
     """Give the SQLite file in parts that `write` puts at the path `copy`.
 
-    A `plain` one lacks what only nodes need. It is checked as its load will check it. Raises
-    CopyDamaged, DiskFull and StorageFailed.
+    A `plain` one lacks what only nodes need. It is checked as its load will check it. One that
+    `keeps_position` is for a local replica. Raises CopyDamaged, DiskFull and StorageFailed.
     """
     try:
-        write_checked(write, copy, indexes=plain)
+        write_checked(write, copy, indexes=plain and not keeps_position)
         if plain:
-            _make_plain(copy)
+            _make_plain(copy, _keep_only_position if keeps_position else drop_state)
         size = Path(copy).stat().st_size
         with Path(copy).open("rb") as file:
             while file.tell() < size and not stop.is_set():
@@ -170,16 +175,24 @@ def read_file(
         remove(copy)
 
 
-def _make_plain(path: str) -> None:
+def _make_plain(path: str, strip: Callable[[apsw.Connection], None]) -> None:
     """Remove from a copy what only nodes need, so that every program can use it."""
     try:
         with closing(apsw.Connection(path)) as file:
             file.pragma("secure_delete", value=True)
-            drop_state(file)
+            strip(file)
             file.execute("PRAGMA incremental_vacuum").fetchall()
             file.pragma("journal_mode", "delete")
     except apsw.Error as error:
         raise explained(error, path) from error
+
+
+def _keep_only_position(file: apsw.Connection) -> None:
+    """Erase the receipts and the prepared transaction, which a reader must not see."""
+    ((state,),) = file.execute(FIND, (STATE_KEY,))
+    # Without a condition, SQLite clears whole pages, and so also what is left of earlier rows.
+    file.execute(f"DELETE FROM {STATE_TABLE}")  # noqa: S608  a constant
+    file.execute(SAVE, (STATE_KEY, state))
 
 
 def drop_state(file: apsw.Connection) -> None:
@@ -350,7 +363,8 @@ class Streams:
             path = Path(self._path)
             # A node deletes such a file at its next start, if it stops in the middle.
             copy = f"{path.parent}/saved-{path.stem}-{self._files}"
-            parts = read_file(partial(copy_to, self._path), copy, stop)
+            write = partial(copy_to, self._path)
+            parts = read_file(write, copy, stop, keeps_position=request.keeps_position)
         stream = self._streams[owner] = Stream(parts, stop, self._new_thread(), on_check)
         stream.read(request.id, request.seconds, reply)
 

@@ -22,12 +22,15 @@ class AllowedFunctions:
     def __init__(self) -> None:
         self.version = 0
         """How often a function was allowed."""
+        self.names: tuple[str, ...] = ()
+        """The names that were ever allowed, in small letters."""
         self._functions: dict[str, Function | None] = {}
 
     def allow(self, name: str, function: Function | None) -> None:
         """Let statements call a function, with any number of arguments. None ends this."""
         if self._functions.get(name) is not function:
             self._functions[name] = function
+            self.names = tuple(map(str.lower, list(self._functions)))
             self.version += 1
 
     def load(self, paths: Iterable[str]) -> None:

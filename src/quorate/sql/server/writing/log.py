@@ -58,6 +58,12 @@ class Log(Protocol):
     def read(self, answer: Callable[[ReadAnswer], None]) -> None:
         """Call `answer` when everything is applied that is committed now, or if this is unknown."""
 
+    def head_of(self, start: int, bytes_max: int) -> int:
+        """Return the last entry up to which those from `start` on fit in `bytes_max`.
+
+        At least one entry of the database fits, if there is any.
+        """
+
     def load(self, start: int, end: int, done: Callable[[Proposals | None], None]) -> None:
         """Pass the entries from `start` to `end` to `done`, or None if the first one is gone."""
 

@@ -1,0 +1,1 @@
+"""A program's own read-only replica of a database: see `follower.LocalReplica`."""

@@ -1,0 +1,232 @@
+"""`LocalReplica`: answers the queries of read scopes from a file that follows the database's log.
+
+One linearizable request gets the entries that the file lacks, and *confirms* it. Invariant: a query
+runs locally only after a confirmation that was asked for after its scope began, and after the last
+of the process's `Observations`. Nothing is sent while nobody reads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Coroutine, Sequence
+from contextlib import aclosing, closing
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from quorate.errors import LimitExceeded, PermissionDenied, Unauthenticated
+from quorate.runtime.concurrency.backoff import backoff
+from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.interpreter.process_bound import OwningProcess
+from quorate.runtime.ports import Background, Clock
+from quorate.sql.client.router import ClusterRouter
+from quorate.sql.client.streams import read_parts
+from quorate.sql.local_replica.scopes import CURRENT, next_moment
+from quorate.sql.requests import EntryEffects, LogPosition, LogTail, Parameters, Rows
+from quorate.store.types import ReadConsistency
+
+if TYPE_CHECKING:
+    from quorate.sql.local_replica.file import ReplicaFile
+
+logger = logging.getLogger("quorate.client")
+
+BYTES_MAX: Final = 1024 * 1024 * 1024
+"""The default limit of the file."""
+CONFIRMED_NS = 100_000_000
+"""How long a confirmation lasts, so that a long scope sees new writes and a revoked permission."""
+PAUSE_SECONDS: Final = (0.1, 60.0)
+"""The first and the longest pause between two copies. One that lasts this long resets it."""
+NOWHERE: Final = LogPosition(0, 0, 0, 0)
+
+
+class _Confirmation(NamedTuple):
+    """The file has all writes that were acknowledged at this moment, in three measures."""
+
+    file: ReplicaFile
+    moment: int
+    observation: object
+    time_ns: int
+
+
+class LocalReplica:
+    """The local replica of one database. Only `read_now` may be called outside the event loop."""
+
+    def __init__(self, router: ClusterRouter, name: str, clock: Clock, tasks: TaskScope) -> None:
+        self.bytes_max = BYTES_MAX
+        self._router = router
+        self._observations = router.observations
+        self._name = name
+        self._now = clock.monotonic
+        self._tasks = tasks
+        self._process = OwningProcess()
+        self._file: ReplicaFile | None = None
+        """None while there is none, and while the background task has it."""
+        self._confirmation: _Confirmation | None = None
+        self._is_working = self._is_closed = False
+        self._copies = 0
+        """How many attempts to get a copy have followed each other closely."""
+        self._copied_ns = self._retry_ns = 0
+        self._complaint = ""
+
+    def read_now(self, text: str, parameters: Parameters, last_row: int = 0) -> Rows | None:
+        """Return the result of a query if that needs no request, or else None."""
+        scope, confirmation = CURRENT.get(), self._confirmation
+        if scope is None or confirmation is None or not scope.is_open:
+            return None
+        file, moment, observation, time_ns = confirmation
+        if moment < scope.began or observation is not self._observations.last:
+            return None
+        if self._now() - time_ns > CONFIRMED_NS or not self._process.is_current:
+            return None
+        return file.query(text, parameters, last_row)
+
+    async def read(
+        self, text: str, parameters: Parameters, last_row: int = 0, *, patient: bool = False
+    ) -> Rows | None:
+        """Return the result of a query, or None if the nodes have to run it.
+
+        Raises as `SqlRouter.ask`.
+        """
+        scope, file = CURRENT.get(), self._file
+        if scope is None or not scope.is_open:
+            return None
+        if file is None:
+            self._copy_if_due()
+            return None
+        if (rows := self.read_now(text, parameters, last_row)) is not None:
+            return rows
+        if file.failure:
+            self._discard(file.failure)
+        elif file.is_local(text) and await self._confirm(file, patient=patient):
+            return file.query(text, parameters, last_row)
+        return None
+
+    def close(self) -> None:
+        """Delete the file. The owner of `tasks` ends the background work."""
+        self._is_closed = True
+        self._discard()
+
+    async def _confirm(self, file: ReplicaFile, *, patient: bool) -> bool:
+        """Bring the file up to date if that is quick, and return whether it is."""
+        asked = _Confirmation(file, next_moment(), self._observations.last, self._now())
+        try:
+            tail = await self._router.ask_log(self._name, file.position, patient=patient)
+        except (PermissionDenied, Unauthenticated):
+            self._discard()
+            raise
+        if file is not self._file:
+            return False
+        if tail is None:
+            return False  # an earlier release has answered, during an upgrade
+        if not _continues(file, tail):
+            self._discard()
+            return False
+        assert tail.entries is not None
+        try:
+            is_applied = tail.is_complete and file.apply_if_brief(tail.entries)
+        except Exception as error:  # noqa: BLE001  whatever is wrong, the nodes can answer
+            self._discard(f"an entry can't be applied: {error}")
+            return False
+        if not is_applied:
+            self._file = self._confirmation = None
+            self._start(self._catch_up(file, tail.entries))
+        elif self._confirmation is None or self._confirmation.moment < asked.moment:
+            self._confirmation = asked
+        return is_applied
+
+    def _discard(self, reason: str = "") -> None:
+        file, self._file, self._confirmation = self._file, None, None
+        if file is not None:
+            file.close()
+        self._complain(reason)
+
+    def _complain(self, reason: str) -> None:
+        if reason and reason != self._complaint and not self._is_closed:
+            self._complaint = reason
+            logger.warning("the local replica of %r is not used for now: %s", self._name, reason)
+
+    # The background task. Queries go to the nodes while it runs.
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        def ended(_: object) -> None:
+            self._is_working = False
+
+        self._tasks.spawn(work, "local replica").add_done_callback(ended)
+        self._is_working = True
+
+    def _copy_if_due(self) -> None:
+        now = self._now()
+        if not (self._is_working or self._is_closed) and now >= self._retry_ns:
+            has_lasted = now - self._copied_ns > 2 * PAUSE_SECONDS[1] * 1e9
+            self._copies = 0 if has_lasted else self._copies + 1
+            self._start(self._copy())
+
+    async def _copy(self) -> None:
+        """Get a new file, if the database exists and its nodes support that."""
+        file = None
+        try:
+            tail = await self._router.ask_log(self._name, NOWHERE)
+            if tail is None:
+                return
+            self._check_size(tail.size)
+            with closing(self._router.new_thread()) as thread:
+                file = await thread.run(_new_file, self.bytes_max, tail.functions)
+                await thread.run(file.open, await self._download(file, tail, thread))
+            await self._catch_up(file, ())
+        except Exception as error:  # noqa: BLE001  whatever is wrong, the nodes can answer
+            self._complain(str(error))
+        finally:
+            if file is not None and file is not self._file:
+                file.close()
+            self._copied_ns = self._now()
+            self._retry_ns = self._copied_ns + int(backoff(*PAUSE_SECONDS, self._copies) * 1e9)
+
+    async def _download(self, file: ReplicaFile, tail: LogTail, thread: Background) -> LogPosition:
+        linearizable = ReadConsistency.LINEARIZABLE
+        parts = read_parts(self._router, self._name, None, linearizable, keeps_position=True)
+        async with aclosing(parts):
+            async for part in parts:
+                self._check_size(part.size)
+                await thread.run(file.append, part.content)
+        return tail.position
+
+    async def _catch_up(self, file: ReplicaFile, entries: Sequence[EntryEffects]) -> None:
+        """Apply entries in a thread until few are missing, and then let queries use the file."""
+        try:
+            with closing(self._router.new_thread()) as thread:
+                while not self._is_closed:
+                    try:
+                        await thread.run(file.apply, entries)
+                    except asyncio.CancelledError:
+                        file.interrupt()  # closing the thread waits for it
+                        raise
+                    tail = await self._router.ask_log(self._name, file.position)
+                    if tail is None or tail.entries is None or not _continues(file, tail):
+                        return
+                    entries = tail.entries
+                    if tail.is_complete and not self._is_closed and file.apply_if_brief(entries):
+                        self._file, self._complaint = file, ""
+                        return
+        except Exception as error:  # noqa: BLE001  whatever is wrong, the nodes can answer
+            self._complain(str(error))
+        finally:
+            if file is not self._file:
+                file.close()
+
+    def _check_size(self, size: int) -> None:
+        if size > self.bytes_max:
+            raise LimitExceeded(
+                f"the database has over {self.bytes_max} bytes: pass a higher limit as "
+                "local_replica"
+            )
+
+
+def _continues(file: ReplicaFile, tail: LogTail) -> bool:
+    """Return False if the file can't follow the log, or its readers would call other functions."""
+    return tail.entries is not None and set(tail.functions) <= set(file.functions)
+
+
+def _new_file(bytes_max: int, functions: Sequence[str]) -> ReplicaFile:
+    # In a thread, since loading SQLite and the nodes' code takes a while.
+    from quorate.sql.local_replica.file import ReplicaFile
+
+    return ReplicaFile(bytes_max, functions)
