@@ -691,6 +691,30 @@ MUTANTS = (
         "        elif not follows:\n",
     ),
     Mutant(
+        "a read scope uses a confirmation from before it began",
+        "sql/local_replica/follower.py",
+        "if moment < scope.began or observation",
+        "if observation",
+    ),
+    Mutant(
+        "a local replica is confirmed by an earlier state of the node",
+        "sql/server/reading/log_tail.py",
+        "    elif (known.index, known.time_ms) == (applied, state.time_ms) and state.index == applied:\n",
+        "    elif known.index >= applied - 1:\n",
+    ),
+    Mutant(
+        "a read scope misses its program's own write",
+        "sql/local_replica/follower.py",
+        " or observation is not self._observations.last:",
+        ":",
+    ),
+    Mutant(
+        "a local replica is confirmed without a quorum",
+        "sql/server/service.py",
+        "            self._when_readable(request, reply, partial(self._send_tail, request, reply))\n",
+        "            self._send_tail(request, reply)\n",
+    ),
+    Mutant(
         "a database's file is not synced before the log lets entries go",
         SQL + "applying/replica.py",
         "                self._sync(path)\n        except (apsw.Error, OSError) as error:\n",

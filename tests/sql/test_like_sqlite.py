@@ -27,10 +27,12 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 from tests.conformance.cluster import Cluster
 from tests.seeds import seeds_of_run
 from tests.sql.grammar import Drawn, Grammar, Relation, quoted, relations_of
+from tests.sql.local_reads import count_local_reads
 from tests.sql.test_drawn_files import copies_of
 
 from quorate.errors import InvalidRequest, StatementFailed
 from quorate.simulation.scheduler import SECOND
+from quorate.sql import read_scope
 from quorate.sql.client.connection import DatabaseConnection
 from quorate.sql.client.database import Database
 from quorate.sql.client.syntax import CHANGES, CONTROLS, verb_of
@@ -219,6 +221,8 @@ class User:
 class ClusterAndFile(RuleBasedStateMachine):
     steps: ClassVar[int] = 0
 
+    has_replica: ClassVar[bool] = False
+
     def __init__(self, salt: str) -> None:
         super().__init__()
         self.salt = salt
@@ -236,7 +240,12 @@ class ClusterAndFile(RuleBasedStateMachine):
         self.client = self.cluster.client()
         self.database = self.client.database("drawn")
         await self.database.batch(["CREATE TABLE gone(x)", "DROP TABLE gone"])
-        self.users = [User(name, self.client.database("drawn"), self.path) for name in "AB"]
+        # Each has its own client then, so that it learns of the other's writes only from the log.
+        clients = [self.cluster.client() if self.has_replica else self.client for _ in "AB"]
+        self.users = [
+            User(name, client.database("drawn", local_replica=self.has_replica), self.path)
+            for name, client in zip("AB", clients, strict=True)
+        ]
         self.observer = apsw.Connection(str(self.path))
 
     def teardown(self) -> None:
@@ -428,6 +437,47 @@ class ClusterAndFile(RuleBasedStateMachine):
         user.take_counters()
 
 
+class WithLocalReplicas(ClusterAndFile):
+    """Each statement runs in a read scope, and both users read after each step."""
+
+    has_replica = True
+
+    def wait(self, work: Coroutine[Any, Any, Result]) -> Result:
+        async def in_scope() -> Result:
+            with read_scope():
+                return await work
+
+        return super().wait(in_scope())
+
+    def run(self, user: User, *statements: Drawn) -> None:
+        super().run(user, *statements)
+        for each in self.users:
+            if not each.file.in_transaction:
+                grammar = Grammar(Random(f"{self.salt} {len(self.history)}"), each.relations())
+                for _ in range(3):
+                    note(f"{each.name}: {(query := grammar.query())}")
+                    self.run_on_both(each, query)
+
+    @rule(number=SEEDS)
+    def drop(self, number: int) -> None:
+        """Drop the database, and load it again."""
+        if number % 4 or hides_rowids(self.observer) or not is_intact(self.observer):
+            return
+        saved = self.path.with_name("saved.db")
+        self.wait(self.database.save(saved))
+        self.wait(self.database.drop())
+        self.wait(self.database.load(saved))
+        self.wait(self.cluster.replicated(self.client))
+        for each in self.users:
+            self.give_up_transaction(each)
+        self.run(self.users[0])
+
+    def teardown(self) -> None:
+        for user in self.users:
+            user.connection.database._replica.close()
+        super().teardown()
+
+
 def is_same_failure(got: Failure, expected: Failure) -> bool:
     """Ours may go on with advice. Of two faults, SQLite may name the other."""
     if got.code == expected.code and got.message.startswith(expected.message):
@@ -478,7 +528,9 @@ def is_intact(file: apsw.Connection) -> bool:
         return False
 
 
-def run_steps(count: int, number: int, *, at_most: int = STEPS) -> None:
+def run_steps(
+    count: int, number: int, *, at_most: int = STEPS, machine: type[ClusterAndFile] = ClusterAndFile
+) -> None:
     """Run examples until they have taken `count` steps together, each `at_most` so many."""
     goal = ClusterAndFile.steps + count
     chosen = settings(
@@ -489,7 +541,7 @@ def run_steps(count: int, number: int, *, at_most: int = STEPS) -> None:
     )
     while ClusterAndFile.steps < goal:
         salt = f"{number} {goal - ClusterAndFile.steps}"
-        run_state_machine_as_test(seed(salt)(partial(ClusterAndFile, salt)), settings=chosen)
+        run_state_machine_as_test(seed(salt)(partial(machine, salt)), settings=chosen)
 
 
 @pytest.mark.parametrize(
@@ -525,6 +577,22 @@ def test_only_random_rowids_are_left_out_of_the_comparison(
 @pytest.mark.slow
 def test_a_database_behaves_like_a_sqlite_file() -> None:
     run_steps(150, seeds_of_run(1)[0], at_most=30)
+
+
+@pytest.mark.slow
+def test_local_replicas_behave_like_a_sqlite_file(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    local = count_local_reads(monkeypatch)
+    run_steps(90, 1, at_most=30, machine=WithLocalReplicas)
+    assert len(local) > 50
+    assert "local replica" not in caplog.text
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("number", seeds_of_run(2, first=2))
+def test_local_replicas_behave_like_a_sqlite_file_for_long(number: int) -> None:
+    run_steps(300, number, machine=WithLocalReplicas)
 
 
 @pytest.mark.soak

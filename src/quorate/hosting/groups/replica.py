@@ -114,7 +114,7 @@ class GroupLog:
     def head_of(self, start: int, bytes_max: int) -> int:
         """Return the last entry up to which those from `start` on fit in `bytes_max`.
 
-        At least one proposal fits, if there is any.
+        The first one always fits. It may stop earlier.
         """
         log = self._group.raft.core.log
         return log.head_of(max(start, log.first_index), bytes_max)

@@ -119,13 +119,19 @@ class ReplicaFile:
         return True
 
     def apply(self, entries: Sequence[EntryEffects]) -> None:
-        """Apply any entries, and skip those that the file has. No query gets a result meanwhile.
+        """Apply any entries, and skip those that the file has.
 
         After any exception the file is of no more use.
         """
-        self._resources.readers.close()  # they remember things about the schema
-        self._write(self._missing(entries), entries)
-        self._resources.readers = _Readers()
+        missing = self._missing(entries)
+        keeps_schema = all(
+            isinstance(e, TableRows | SequenceRows) for each in missing for e in each
+        )
+        if not keeps_schema:
+            self._resources.readers.close()  # they remember the columns of their queries
+        self._write(missing, entries)
+        if not keeps_schema:
+            self._resources.readers = _Readers()
 
     def is_local(self, text: str) -> bool:
         """Return False if a text is known to need the nodes."""

@@ -21,7 +21,7 @@ from quorate.runtime.ports import Background, Clock
 from quorate.sql.client.router import ClusterRouter
 from quorate.sql.client.streams import read_parts
 from quorate.sql.local_replica.scopes import CURRENT, next_moment
-from quorate.sql.requests import EntryEffects, LogPosition, LogTail, Parameters, Rows
+from quorate.sql.requests import LogPosition, LogTail, Parameters, Rows
 from quorate.store.types import ReadConsistency
 
 if TYPE_CHECKING:
@@ -115,9 +115,7 @@ class LocalReplica:
             raise
         if file is not self._file:
             return False
-        if tail is None:
-            return False  # an earlier release has answered, during an upgrade
-        if not _continues(file, tail):
+        if tail is None or not _continues(file, tail):
             self._discard()
             return False
         assert tail.entries is not None
@@ -128,7 +126,7 @@ class LocalReplica:
             return False
         if not is_applied:
             self._file = self._confirmation = None
-            self._start(self._catch_up(file, tail.entries))
+            self._start(self._catch_up(file, tail))
         elif self._confirmation is None or self._confirmation.moment < asked.moment:
             self._confirmation = asked
         return is_applied
@@ -170,8 +168,9 @@ class LocalReplica:
             self._check_size(tail.size)
             with closing(self._router.new_thread()) as thread:
                 file = await thread.run(_new_file, self.bytes_max, tail.functions)
-                await thread.run(file.open, await self._download(file, tail, thread))
-            await self._catch_up(file, ())
+                await self._download(file, thread)
+                await thread.run(file.open, tail.position)
+            await self._catch_up(file, await self._router.ask_log(self._name, file.position))
         except Exception as error:  # noqa: BLE001  whatever is wrong, the nodes can answer
             self._complain(str(error))
         finally:
@@ -180,32 +179,28 @@ class LocalReplica:
             self._copied_ns = self._now()
             self._retry_ns = self._copied_ns + int(backoff(*PAUSE_SECONDS, self._copies) * 1e9)
 
-    async def _download(self, file: ReplicaFile, tail: LogTail, thread: Background) -> LogPosition:
+    async def _download(self, file: ReplicaFile, thread: Background) -> None:
         linearizable = ReadConsistency.LINEARIZABLE
         parts = read_parts(self._router, self._name, None, linearizable, keeps_position=True)
         async with aclosing(parts):
             async for part in parts:
                 self._check_size(part.size)
                 await thread.run(file.append, part.content)
-        return tail.position
 
-    async def _catch_up(self, file: ReplicaFile, entries: Sequence[EntryEffects]) -> None:
-        """Apply entries in a thread until few are missing, and then let queries use the file."""
+    async def _catch_up(self, file: ReplicaFile, tail: LogTail | None) -> None:
+        """Apply entries in a thread up to the end of the log, and then let queries use the file."""
         try:
             with closing(self._router.new_thread()) as thread:
-                while not self._is_closed:
+                while tail is not None and _continues(file, tail):
                     try:
-                        await thread.run(file.apply, entries)
+                        await thread.run(file.apply, tail.entries)
                     except asyncio.CancelledError:
                         file.interrupt()  # closing the thread waits for it
                         raise
-                    tail = await self._router.ask_log(self._name, file.position)
-                    if tail is None or tail.entries is None or not _continues(file, tail):
-                        return
-                    entries = tail.entries
-                    if tail.is_complete and not self._is_closed and file.apply_if_brief(entries):
+                    if tail.is_complete and not self._is_closed:
                         self._file, self._complaint = file, ""
                         return
+                    tail = await self._router.ask_log(self._name, file.position)
         except Exception as error:  # noqa: BLE001  whatever is wrong, the nodes can answer
             self._complain(str(error))
         finally:

@@ -7,6 +7,7 @@ The program may only have permission to read. So it gets the committed effects o
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -62,13 +63,23 @@ def read_tail(
         size = replica.disk_bytes - replica.log_bytes if entries is None else 0
         done(LogTail(position, entries, end == applied, size, functions))
 
+    def load(start: int) -> None:
+        end = min(log.head_of(start, ANSWER_BYTES), applied)
+        log.load(known.index, end, partial(loaded, end))
+
+    def loaded(end: int, found: Proposals | None) -> None:
+        entries = _effects_after(known, found)
+        if entries == [] and end < applied:  # these were Raft's own entries
+            load(end + 1)
+        else:
+            answer(entries, end)
+
     if (known.cluster, known.group) != (state.cluster, group) or known.index > applied:
         answer(None)
     elif (known.index, known.time_ms) == (applied, state.time_ms) and state.index == applied:
         answer([])
     else:
-        end = min(log.head_of(known.index + 1, ANSWER_BYTES), applied)
-        log.load(known.index, end, lambda found: answer(_effects_after(known, found), end))
+        load(known.index + 1)
 
 
 def _effects_after(known: LogPosition, found: Proposals | None) -> list[EntryEffects] | None:

@@ -61,7 +61,7 @@ class Log(Protocol):
     def head_of(self, start: int, bytes_max: int) -> int:
         """Return the last entry up to which those from `start` on fit in `bytes_max`.
 
-        At least one entry of the database fits, if there is any.
+        The first one always fits. It may stop earlier.
         """
 
     def load(self, start: int, end: int, done: Callable[[Proposals | None], None]) -> None:
