@@ -248,7 +248,7 @@ def test_a_connection_with_its_own_view_reads_from_the_nodes(shop: Shop, before:
         with read_scope():
             await shop.database.execute(READ)
             shop.local.clear()
-            assert connection.read_now(READ, ()) is None
+            assert connection.usable_replica() is None
             await connection.run(READ)
         assert not shop.local
         await connection.close()

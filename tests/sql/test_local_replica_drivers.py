@@ -87,7 +87,7 @@ def test_later_queries_of_a_scope_stay_in_their_thread(
             writer.execute("UPDATE t SET x = 1")  # through another client
             assert list(reader.execute(READ)) == [(1,)]
             with monkeypatch.context() as patch:
-                patch.setattr(Portal, "call", None)
+                patch.setattr(Portal, "call", lambda *_, **__: pytest.fail("it needs the loop"))
                 assert list(reader.execute("SELECT x FROM t WHERE id = ?", [2])) == [(1,)]
 
 

@@ -9,14 +9,18 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
+from quorate.client._direct_sql import DirectDatabase, DirectTransaction
 from quorate.client.blocks import guard, guarded
-from quorate.client.portal import Portal, iterate
+from quorate.client.direct import DirectCalls, call_directly, may_call_directly
+from quorate.client.portal import iterate
 from quorate.errors import StatementFailed
 from quorate.runtime.interpreter.callbacks import plain_function
 from quorate.sql.client.database import Database, Transaction, Tries
-from quorate.sql.client.parameters import Given, storable
+from quorate.sql.client.direct_calls import plan_commit
+from quorate.sql.client.parameters import Given, plain, storable
 from quorate.sql.client.result import Result
 from quorate.sql.client.syntax import QUERIES, verb_of
+from quorate.sql.local_replica.scopes import is_in_scope
 from quorate.store.types import ReadConsistency
 
 Returned = TypeVar("Returned")
@@ -28,11 +32,12 @@ def may_write(sql: object) -> bool:
     return not isinstance(sql, str) or verb_of(sql) not in QUERIES
 
 
-class DatabaseBody(Generic[TransactionT]):
+class DatabaseBody(DirectCalls[Database], Generic[TransactionT]):
     """Runs functions as transactions, and gives results of any size in parts."""
 
-    _portal: Portal
-    _wrapped: Database
+    def _make_twin(self) -> Database:
+        self._timeout = self._wrapped.timeout
+        return DirectDatabase(self._portal, self._wrapped)
 
     @property
     def timeout(self) -> float:
@@ -41,15 +46,19 @@ class DatabaseBody(Generic[TransactionT]):
 
     @timeout.setter
     def timeout(self, seconds: float) -> None:
-        self._wrapped.timeout = seconds
+        self._wrapped.timeout = self._timeout = seconds
 
     def _read_locally(self, sql: str, parameters: Given) -> Result | None:
-        """Return the result of a query, if the local replica has it without a request."""
-        replica = self._wrapped._replica  # noqa: SLF001  it waits for nothing, so it needs no portal
-        # The thread's interrupted write may still be running, and the query has to see it.
-        if replica is None or type(sql) is not str or not self._portal.allows_direct_calls(0):
+        """Return the result of a query in a read scope, or None if the nodes have to run it."""
+        replica, portal = self._wrapped._replica, self._portal  # noqa: SLF001  its own twin
+        if replica is None or not is_in_scope() or may_write(sql):
             return None
-        rows = replica.read_now(sql, storable(parameters))
+        text, values = plain(sql), storable(parameters)
+        on_loop = partial(portal.call, partial(replica.read, text, values))
+        if may_call_directly(portal, self._wrapped.timeout):
+            rows = replica.read_blocking(text, values, 0, portal.run, on_loop)
+        else:  # the query has to wait for the thread's interrupted write
+            rows = on_loop()
         return None if rows is None else Result(rows)
 
     def batches(
@@ -96,11 +105,27 @@ class DatabaseBody(Generic[TransactionT]):
                     raise
 
 
-class TransactionBody:
+class TransactionBody(DirectCalls[Transaction]):
     """Commits at the end of a `with`, and rolls back after an exception."""
 
-    _portal: Portal
-    _wrapped: Transaction
+    def _make_twin(self) -> Transaction:
+        self._timeout = self._wrapped._database.timeout  # noqa: SLF001  its own twin
+        return DirectTransaction(self._portal, self._wrapped)
+
+    def commit(self) -> None:
+        """Commit the transaction. This also happens at the end of the `with`.
+
+        If it fails, the transaction has ended, and another call raises the same error.
+        """
+        if not self._commit_directly():
+            self._portal.call(self._wrapped.commit, goes_on=True)
+
+    def _commit_directly(self) -> bool:
+        is_direct = self._twin is not None and may_call_directly(self._portal, self._timeout)
+        if not is_direct or (call := plan_commit(self._wrapped)) is None:
+            return False
+        call_directly(self._portal, call, goes_on=True)
+        return True
 
     def __enter__(self) -> Self:
         self._wrapped._enter()  # noqa: SLF001  it waits for nothing, so it needs no portal
@@ -114,6 +139,8 @@ class TransactionBody:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        if error is None and self._commit_directly():
+            return
         # Without a client nothing is left to roll back, but a commit must say that it has failed.
         end = self._portal.finish if error is None else self._portal.release
         end(lambda: self._wrapped.__aexit__(kind, error, trace))

@@ -265,6 +265,9 @@ class AwaitingLink(ThreadLink):
 
         return await_only(here())
 
+    def _is_direct(self) -> bool:
+        return False  # waiting on the line would block the caller's event loop
+
     def roll_back(self) -> None:
         """Roll the transaction back, without blocking the caller's event loop."""
         self.call(self.connection.roll_back)

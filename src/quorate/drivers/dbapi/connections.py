@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from quorate.client.blocks import guard, guarded
 from quorate.drivers.dbapi.batches import Batch
 from quorate.drivers.dbapi.blobs import Blob, ValueVersion
-from quorate.drivers.dbapi.errors import translated
+from quorate.drivers.dbapi.errors import error_of, translated
 from quorate.drivers.dbapi.functions import DefinedFunctions
 from quorate.drivers.dbapi.links import Link, Result, ThreadLink
 from quorate.drivers.dbapi.two_phase import TwoPhase
@@ -33,6 +33,7 @@ from quorate.drivers.dbapi.values import (
     with_escaped_text,
     with_text_as_bytes,
 )
+from quorate.errors import QuorateError
 from quorate.runtime.concurrency.changes import CUT_SHORT
 from quorate.runtime.disk.scratch import scratch_directory
 from quorate.runtime.interpreter.callbacks import (
@@ -271,7 +272,7 @@ class Connection:
         was_open = link.connection.needs_end
         try:
             with translated():
-                link.call(lambda: link.connection.begin(isolation, at_once=at_once))
+                link.begin(isolation, at_once=at_once)
         except BaseException as error:
             # After an interruption, the caller does not know that it has a transaction to end.
             if not (was_open or isinstance(error, sqlite3.Error)):
@@ -353,26 +354,36 @@ class Connection:
 
         If it `streams`, the rows of a large result are an iterator that fetches them.
         """
-        with self._statement(sql):
-            parameters = Binder(sql).bind(given)
-            self._report(sql)
-            if (local := self._check().connection.read_now(sql, parameters)) is not None:
-                return local
+        if starts_with_change(sql):
+            with self._statement(sql):
+                return self._bind_and_run(sql, given, streams=streams)
+        link = self._flushed()  # all that a query needs of `_statement`, in less time
+        self._functions.prepare(sql)
+        try:
+            return self._bind_and_run(sql, given, streams=streams)
+        except Exception as error:
+            if link.interrupted is None:
+                self._functions.explain(error)
+            raise
+
+    def _bind_and_run(self, sql: str, given: Given, *, streams: bool) -> Rows:
+        parameters = Binder(sql).bind(given)
+        self._report(sql)
+        try:
+            if streams and self.text_factory is str:  # else any row may make it run again
+                return self._stream(sql, parameters)
+            return self._request(sql, parameters)
+        except sqlite3.OperationalError as error:
+            # A text that is not UTF-8 has no code of its own, as in SQLite.
+            may_be_text = _code_of(error) == sqlite3.SQLITE_ERROR and verb_of(sql) in QUERIES
+            if not may_be_text or self.text_factory is str:
+                raise
             try:
-                if streams and self.text_factory is str:  # else any row may make it run again
-                    return self._stream(sql, parameters)
-                return self._request(sql, parameters)
-            except sqlite3.OperationalError as error:
-                # A text that is not UTF-8 has no code of its own, as in SQLite.
-                may_be_text = _code_of(error) == sqlite3.SQLITE_ERROR and verb_of(sql) in QUERIES
-                if not may_be_text or self.text_factory is str:
-                    raise
-                try:
-                    columns = self._describe(sql)
-                    rows = self._request(with_text_as_bytes(sql, len(columns)), parameters)
-                except sqlite3.OperationalError:
-                    raise error from error.__cause__
-            return Rows(columns, list(map(with_escaped_text, rows.rows)), 0, rows.last_row)
+                columns = self._describe(sql)
+                rows = self._request(with_text_as_bytes(sql, len(columns)), parameters)
+            except sqlite3.OperationalError:
+                raise error from error.__cause__
+        return Rows(columns, list(map(with_escaped_text, rows.rows)), 0, rows.last_row)
 
     def run_many(self, sql: str, given: Iterator[Given]) -> int:
         """Do the same for each set of parameters, and return how many rows that has changed."""
@@ -480,15 +491,25 @@ class Connection:
 
     def _request(self, sql: str, *sets: Parameters) -> Rows:
         connection = self._check().connection
+        if len(sets) == 1:
+            return self._run(sql, sets[0])
         return self._call(lambda: connection.run(sql, sets))
 
+    def _run(self, sql: str, parameters: Parameters, *, streams: bool = False) -> Rows:
+        link = self._check()
+        if self._progress is not None:
+            return self._call(lambda: link.connection.run(sql, (parameters,), streams=streams))
+        try:
+            return link.run(sql, parameters, streams=streams)
+        except QuorateError as error:  # as `translated`, which takes as long as a local query
+            raise error_of(error) from error
+
     def _stream(self, sql: str, parameters: Parameters) -> Rows:
-        connection = self._check().connection
-        result = self._call(lambda: connection.run(sql, (parameters,), streams=True))
+        result = self._run(sql, parameters, streams=True)
         rows: object = result.rows
         if not isinstance(rows, StreamedRows):
             return result
-        fetch = partial(self._call, partial(connection.fetch, rows))
+        fetch = partial(self._call, partial(self._check().connection.fetch, rows))
         return replace(result, rows=RowReader(rows, fetch))
 
     def _call(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
@@ -644,6 +665,9 @@ class Connection:
         self._check()
 
     def _check(self, *, any_thread: bool = False) -> Link:
+        link = self._link
+        if link is not None and self._is_ready and self._thread in (0, threading.get_ident()):
+            return link  # each query asks several times
         if not self._is_ready:
             raise sqlite3.ProgrammingError("Base Connection.__init__ not called.")
         if not any_thread:
@@ -871,9 +895,10 @@ class Cursor:
         return connection, sql
 
     def _check(self) -> Connection:
-        connection = self.connection
-        self._refuse_recursion()
-        if self._is_closed:
+        connection = self._connection
+        if connection is None or self._is_busy or self._is_closed:
+            connection = self.connection
+            self._refuse_recursion()
             raise sqlite3.ProgrammingError("Cannot operate on a closed cursor.")
         connection.check_usable()
         return connection

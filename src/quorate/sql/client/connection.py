@@ -23,6 +23,7 @@ from quorate.errors import (
 )
 from quorate.sql.client.channel import Channel
 from quorate.sql.client.connections.calls import Calls
+from quorate.sql.client.connections.direct_statements import DirectStatements
 from quorate.sql.client.connections.locked_writes import LockedWrites
 from quorate.sql.client.connections.pragma_runner import PragmaRunner
 from quorate.sql.client.connections.snapshot_reads import SnapshotReads
@@ -46,6 +47,8 @@ from quorate.sql.client.syntax import (
     pragma_of,
     verb_of,
 )
+from quorate.sql.local_replica.follower import LocalReplica
+from quorate.sql.local_replica.scopes import is_in_scope
 from quorate.sql.requests import (
     End,
     Parameters,
@@ -77,6 +80,7 @@ class DatabaseConnection:
         self._control = TransactionControl(state, reads, self._writes)
         self._statements = StatementRunner(state, reads, self._writes, self._control)
         self._pragmas = PragmaRunner(state, self._control, self._statements)
+        self.direct = DirectStatements(database, state, self._calls)
         self._pinging: asyncio.Task[None] | None = None
 
     @property
@@ -180,14 +184,11 @@ class DatabaseConnection:
                 if self._channel.has_temporary:
                     await self._copy_temporary()
 
-    def read_now(self, text: str, parameters: Parameters) -> Rows | None:
-        """Return the result of a query if the local replica has it without a request, or None.
-
-        Any thread may call this.
-        """
-        if self._replica is None or self._calls.mutex.locked() or not self._may_read_locally():
+    def usable_replica(self) -> LocalReplica | None:
+        """Return the local replica, if the next query may use it. Any thread may ask."""
+        if self._replica is None or not (is_in_scope() and self._calls.is_idle):
             return None
-        return self._replica.read_now(text, parameters, self._state.last_row)
+        return self._replica if self._may_read_locally() else None
 
     async def _read_locally(self, text: str, parameters: tuple[Parameters, ...]) -> Rows | None:
         assert self._replica is not None
@@ -360,7 +361,7 @@ class DatabaseConnection:
 
     def stop(self) -> None:
         """Do the same, unless the statement may be committed: that one gets its true outcome."""
-        if not self._channel.stop_commit():
+        if not (self._calls.defer_until_recall(self.stop) or self._channel.stop_commit()):
             self.interrupt()
 
     async def _end_if_open(self, end: End) -> None:

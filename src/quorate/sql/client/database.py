@@ -126,6 +126,8 @@ class Database:
     transaction; use `transaction` or `batch` to group several statements.
     """
 
+    _replica: LocalReplica | None = None
+
     def __init__(self, router: SqlRouter, randomness: Randomness, name: str) -> None:
         self.name: str = name
         self.timeout: float = router.timeout
@@ -133,7 +135,6 @@ class Database:
         self._router = router
         self._randomness = randomness
         self._sender = Sender(router, randomness, name)
-        self._replica: LocalReplica | None = None
 
     async def execute(
         self,
@@ -557,9 +558,12 @@ class Database:
         return asyncio.get_running_loop().time() + self.timeout
 
     def _queue_ms(self, until: float) -> int | None:
-        """Return how long a write may wait for the lock, so that the node's refusal is in time."""
-        margin = self.timeout - self._statement_seconds
-        seconds = max(until - asyncio.get_running_loop().time() - margin, 0.0)
+        """Return how long a write may wait for the lock, so that the node's refusal is in time.
+
+        Without `until`, it has the whole timeout, and any thread may ask.
+        """
+        left = until - asyncio.get_running_loop().time() if until else self.timeout
+        seconds = max(left - (self.timeout - self._statement_seconds), 0.0)
         return int(seconds * 1000) if seconds < ENDLESS_SECONDS else None
 
     async def _ask_in_transaction(  # noqa: PLR0913  the fields of its request

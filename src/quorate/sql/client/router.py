@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, Protocol, TypeAlias
 
+from quorate.engines.cluster.direct_call import read_directly
+from quorate.engines.cluster.direct_line import OpenLine
 from quorate.engines.cluster.group_recovery import GroupRecovery, recover_group
 from quorate.engines.cluster.pool import LeaderOf, NodePool, OnDoubt, OneNode, Retry
 from quorate.engines.cluster.signs_of_life import show_life
@@ -120,6 +123,10 @@ class SqlRouter(Protocol):
         """Return whether a request or its answer is on a slow way, and advances."""
         return False
 
+    def take_line(self, database: str) -> OpenLine | None:  # noqa: ARG002  a default
+        """Return the direct line to a database's node, if it is free. Any thread may call it."""
+        return None
+
     def show_life(self, address: str, make: Make) -> Callable[[], object]:  # noqa: ARG002  a default
         """Send one node a request again and again, until the result is called."""
         return lambda: None
@@ -221,16 +228,23 @@ class ClusterRouter(SqlRouter):
 
         Return None if the database does not exist, or its node or its format is an earlier one.
         """
-
-        def make(request: int) -> RunStatements:
-            current = ReadConsistency.LINEARIZABLE
-            return RunStatements(
-                request, database, (), current, self.timeout, 0, 0, 0, 0, follows=known
-            )
-
+        make = partial(self._log_request, database, known)
         answer = await self._pool.call(self._routes[database], make, patient=patient)
         assert isinstance(answer, StatementsRan)
         return answer.tail
+
+    def ask_log_directly(self, database: str, known: LogPosition) -> LogTail | None:
+        """Do the same in the caller's thread. Return None if only `ask_log` can tell."""
+        if (line := self.take_line(database)) is None:
+            return None
+        answer = read_directly(line, self._log_request(database, known, line.next_id()))
+        return answer.tail if type(answer) is StatementsRan else None
+
+    def _log_request(self, database: str, known: LogPosition, request: int) -> RunStatements:
+        current = ReadConsistency.LINEARIZABLE
+        return RunStatements(
+            request, database, (), current, self.timeout, 0, 0, 0, 0, follows=known
+        )
 
     async def open_line(
         self, database: str, make: Make, *, patient: bool = False
@@ -270,6 +284,11 @@ class ClusterRouter(SqlRouter):
     def is_moving(self) -> bool:
         """Return whether that is so on any connection."""
         return self._pool.is_moving()
+
+    def take_line(self, database: str) -> OpenLine | None:
+        """Return the direct line to the node that has served the database last, if it is free."""
+        route = self._routes.get(database)
+        return None if route is None else self._pool.take_line(route.leader)
 
     def show_life(self, address: str, make: Make) -> Callable[[], object]:
         """Send one node a request again and again, until the result is called."""

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import aclosing, closing
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from quorate.engines.cluster.direct_call import resumed_call
 from quorate.errors import LimitExceeded, PermissionDenied, Unauthenticated
 from quorate.runtime.concurrency.backoff import backoff
 from quorate.runtime.concurrency.tasks import TaskScope
@@ -20,7 +22,7 @@ from quorate.runtime.interpreter.process_bound import OwningProcess
 from quorate.runtime.ports import Background, Clock
 from quorate.sql.client.router import ClusterRouter
 from quorate.sql.client.streams import read_parts
-from quorate.sql.local_replica.scopes import CURRENT, next_moment
+from quorate.sql.local_replica.scopes import CURRENT, is_in_scope, next_moment
 from quorate.sql.requests import LogPosition, LogTail, Parameters, Rows
 from quorate.store.types import ReadConsistency
 
@@ -48,7 +50,7 @@ class _Confirmation(NamedTuple):
 
 
 class LocalReplica:
-    """The local replica of one database. Only `read_now` may be called outside the event loop."""
+    """The local replica of one database. Other threads may call `read_now` and `read_blocking`."""
 
     def __init__(self, router: ClusterRouter, name: str, clock: Clock, tasks: TaskScope) -> None:
         self.bytes_max = BYTES_MAX
@@ -67,16 +69,38 @@ class LocalReplica:
         self._copied_ns = self._retry_ns = 0
         self._complaint = ""
 
-    def read_now(self, text: str, parameters: Parameters, last_row: int = 0) -> Rows | None:
+    def read_now(self, text: str, parameters: Parameters, last_row: int) -> Rows | None:
         """Return the result of a query if that needs no request, or else None."""
-        scope, confirmation = CURRENT.get(), self._confirmation
-        if scope is None or confirmation is None or not scope.is_open:
-            return None
-        file, moment, observation, time_ns = confirmation
-        if moment < scope.began or observation is not self._observations.last:
-            return None
-        if self._now() - time_ns > CONFIRMED_NS or not self._process.is_current:
-            return None
+        file = self._confirmed_file()
+        return None if file is None else file.query(text, parameters, last_row)
+
+    def read_blocking(
+        self,
+        text: str,
+        parameters: Parameters,
+        last_row: int,
+        run: Callable[[Callable[[], object]], object],
+        on_loop: Callable[[], Rows | None],
+    ) -> Rows | None:
+        """Do as `read` for a blocking caller in a scope, if possible without the event loop.
+
+        `run` calls a function on the loop, and `on_loop` makes the whole call there instead.
+        """
+        if (file := self._confirmed_file()) is None:
+            if (file := self._file) is None:
+                return on_loop() if self._is_copy_due() else None
+            if file.failure:
+                return on_loop()
+            if not file.is_local(text):
+                return None
+            asked = self._asking(file)
+            if (tail := self._router.ask_log_directly(self._name, file.position)) is None:
+                return on_loop()
+            if tail.entries == [] and tail.is_complete and _continues(file, tail):
+                self._confirmation = asked
+            # On the loop, no signal handler can interrupt a change of the file.
+            elif not run(partial(self._take, asked, tail)):
+                return None
         return file.query(text, parameters, last_row)
 
     async def read(
@@ -86,34 +110,46 @@ class LocalReplica:
 
         Raises as `SqlRouter.ask`.
         """
-        scope, file = CURRENT.get(), self._file
-        if scope is None or not scope.is_open:
+        if not is_in_scope() or resumed_call() is not None:  # that one is with a node already
             return None
-        if file is None:
+        if self._file is not None and self._file.failure:
+            self._discard(self._file.failure)
+        if (file := self._file) is None:
             self._copy_if_due()
             return None
-        if (rows := self.read_now(text, parameters, last_row)) is not None:
-            return rows
-        if file.failure:
-            self._discard(file.failure)
-        elif file.is_local(text) and await self._confirm(file, patient=patient):
-            return file.query(text, parameters, last_row)
-        return None
+        if self._confirmed_file() is not file and file.is_local(text):
+            asked = self._asking(file)
+            try:
+                tail = await self._router.ask_log(self._name, file.position, patient=patient)
+            except (PermissionDenied, Unauthenticated):
+                self._discard()
+                raise
+            return file.query(text, parameters, last_row) if self._take(asked, tail) else None
+        return self.read_now(text, parameters, last_row)
 
     def close(self) -> None:
         """Delete the file. The owner of `tasks` ends the background work."""
         self._is_closed = True
         self._discard()
 
-    async def _confirm(self, file: ReplicaFile, *, patient: bool) -> bool:
+    def _confirmed_file(self) -> ReplicaFile | None:
+        """Return the file if it is new enough for the current scope."""
+        scope, confirmation = CURRENT.get(), self._confirmation
+        if scope is None or confirmation is None or not scope.is_open:
+            return None
+        file, moment, observation, time_ns = confirmation
+        if moment < scope.began or observation is not self._observations.last:
+            return None
+        is_recent = self._now() - time_ns <= CONFIRMED_NS
+        return file if is_recent and self._process.is_current else None
+
+    def _asking(self, file: ReplicaFile) -> _Confirmation:
+        """Return what will hold once a request is answered that is sent after this."""
+        return _Confirmation(file, next_moment(), self._observations.last, self._now())
+
+    def _take(self, asked: _Confirmation, tail: LogTail | None) -> bool:
         """Bring the file up to date if that is quick, and return whether it is."""
-        asked = _Confirmation(file, next_moment(), self._observations.last, self._now())
-        try:
-            tail = await self._router.ask_log(self._name, file.position, patient=patient)
-        except (PermissionDenied, Unauthenticated):
-            self._discard()
-            raise
-        if file is not self._file:
+        if (file := asked.file) is not self._file:
             return False
         if tail is None or not _continues(file, tail):
             self._discard()
@@ -127,7 +163,7 @@ class LocalReplica:
         if not is_applied:
             self._file = self._confirmation = None
             self._start(self._catch_up(file, tail))
-        elif self._confirmation is None or self._confirmation.moment < asked.moment:
+        else:
             self._confirmation = asked
         return is_applied
 
@@ -151,10 +187,12 @@ class LocalReplica:
         self._tasks.spawn(work, "local replica").add_done_callback(ended)
         self._is_working = True
 
+    def _is_copy_due(self) -> bool:
+        return not (self._is_working or self._is_closed) and self._now() >= self._retry_ns
+
     def _copy_if_due(self) -> None:
-        now = self._now()
-        if not (self._is_working or self._is_closed) and now >= self._retry_ns:
-            has_lasted = now - self._copied_ns > 2 * PAUSE_SECONDS[1] * 1e9
+        if self._is_copy_due():
+            has_lasted = self._now() - self._copied_ns > 2 * PAUSE_SECONDS[1] * 1e9
             self._copies = 0 if has_lasted else self._copies + 1
             self._start(self._copy())
 

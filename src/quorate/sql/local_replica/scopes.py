@@ -22,3 +22,9 @@ class Scope:
 
 
 CURRENT: Final[ContextVar[Scope | None]] = ContextVar("quorate_read_scope", default=None)
+
+
+def is_in_scope() -> bool:
+    """Return whether the current thread or task has an open scope."""
+    scope = CURRENT.get()
+    return scope is not None and scope.is_open
