@@ -63,10 +63,11 @@ from quorate.runtime.transport.listener import MAXIMUM_CONNECTIONS, MAXIMUM_HAND
 from quorate.sorting.guessing import header
 from quorate.sql import entry, local
 from quorate.sql import names as database_names
+from quorate.sql.local_replica import file, follower, reader
 from quorate.sql.requests import ROW_BYTES_MAX
 from quorate.sql.server.applying import replica
 from quorate.sql.server.capture import tables
-from quorate.sql.server.reading import change_feed, log_limit, readers, streams
+from quorate.sql.server.reading import change_feed, log_limit, log_tail, readers, streams
 from quorate.sql.server.statements import brief, connection, memory, patterns, private, temporary
 from quorate.sql.server.writing import timeouts, writer
 from quorate.store import transaction_keys
@@ -155,6 +156,10 @@ WRITTEN: Final = {
     "connections with temporary tables or a read transaction": [private.PRIVATES_MAX],
     "idle timeout of a read transaction, while others write": [private.SILENCE_SECONDS],
     "temporary tables that survive a failover": [temporary.TEMPORARY_BYTES_COPIED],
+    "size of a local replica": [follower.BYTES_MAX],
+    "query on a local replica": [reader.STEPS_MAX, reader.RESULT_BYTES_MAX],
+    "writes that a local replica applies before a query": [file.BRIEF_ENTRIES, file.BRIEF_BYTES],
+    "writes that a local replica can catch up with": [log_tail.ENTRY_BYTES_MAX],
     "database name": [database_names.NAME_BYTES_MAX],
     "libSQL request": [requests.REQUEST_BYTES_MAX, requests.STEPS_MAX],
     "statement text": [statements.STATEMENT_MAX],

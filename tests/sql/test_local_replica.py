@@ -29,6 +29,7 @@ from quorate.sql.server import service
 from quorate.sql.server.copies.page_budget import PAGES
 from quorate.sql.server.reading import log_tail
 from quorate.sql.server.statements.allowed_functions import ALLOWED
+from quorate.sql.server.writing import entry_maker
 
 pytestmark = pytest.mark.slow
 READ = "SELECT x FROM t WHERE id = 1"
@@ -196,12 +197,14 @@ def test_what_depends_on_the_node_or_the_connection_is_not_read_locally(shop: Sh
         *("SELECT quorate_position()", "SELECT count(*) FROM sqlite_master"),
         *("SELECT * FROM pragma_database_list", "SELECT count(*) FROM dbstat", "PRAGMA page_count"),
         *("EXPLAIN SELECT 1", "SELECT 1; DELETE FROM t WHERE 0", "SELECT zeroblob(5000000)"),
+        "SELECT * FROM words('apple')",
         *(slow + "SELECT max(i) FROM n", "WITH a AS (SELECT 1) DELETE FROM t WHERE 0"),
     )
     local = (READ, "VALUES (1)", "SELECT sum(value) FROM json_each('[1]')", "SELECT md5('a')")
 
     async def test() -> None:
         await shop.other.execute("CREATE VIEW clock AS SELECT unixepoch()")
+        await shop.other.execute("CREATE VIRTUAL TABLE words USING fts5(text)")
         await shop.warm()
         for text in for_nodes * 2:
             assert not (await shop.read(text))[1], text
@@ -286,7 +289,9 @@ def test_a_replica_far_behind_catches_up_while_the_nodes_answer(
     shop.run(test)
 
 
-@pytest.mark.parametrize("event", ["drop", "load", "large", "compacted", "wiped", "differs"])
+@pytest.mark.parametrize(
+    "event", ["drop", "load", "large", "chunks", "compacted", "wiped", "differs"]
+)
 def test_a_replica_that_cannot_follow_gets_a_new_copy(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, event: str
 ) -> None:
@@ -303,6 +308,9 @@ def test_a_replica_that_cannot_follow_gets_a_new_copy(
             await shop.other.load(shop.directory / "saved.db", replace=True)
         elif event == "large":
             monkeypatch.setattr(log_tail, "ENTRY_BYTES_MAX", 1_000)
+            await shop.write("x" * 2_000)
+        elif event == "chunks":
+            monkeypatch.setattr(entry_maker, "ENTRY_BYTES_MAX", 1_000)
             await shop.write("x" * 2_000)
         elif event == "compacted":
             for node in shop.cluster.nodes:
@@ -335,6 +343,25 @@ def test_a_damaged_page_is_never_served(shop: Shop) -> None:
         assert await shop.read("SELECT x FROM u") == ("right", False)
         await shop.warm()
         assert (await shop.read("SELECT x FROM u"), shop.copies) == (("right", True), 2)
+
+    shop.run(test)
+
+
+def test_a_time_limit_that_interrupts_the_read_of_a_page_is_raised(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupted(*_: object) -> bytes:
+        raise TimeoutError
+
+    async def test() -> None:
+        await shop.write(1)
+        with read_scope():
+            await shop.database.execute("SELECT 1")
+            with monkeypatch.context() as patch:
+                patch.setattr(PAGES, "read", interrupted)
+                with pytest.raises(TimeoutError):
+                    shop.database._replica.read_now(READ, (), 0)
+        assert (await shop.read())[0] == 1
 
     shop.run(test)
 

@@ -385,7 +385,7 @@ class AsyncClient:
         from quorate.sql.client.router import ClusterRouter
         from quorate.sql.local_replica.follower import BYTES_MAX, LocalReplica
 
-        if not isinstance(limit, int) or limit < 0:
+        if limit < 0:
             raise InvalidRequest(f"local_replica must be True or a number of bytes, not {limit!r}")
         router = self._database_router()
         if not isinstance(router, ClusterRouter):

@@ -39,6 +39,13 @@ class _Readers:
         self.not_local: set[str] = set()
         self.are_current = True
 
+    def put_back(self, reader: Reader) -> bool:
+        """Return False if the schema may have changed while the reader was at work."""
+        self.idle.append(reader)
+        if not (were_current := self.are_current):
+            self.close()
+        return were_current
+
     def close(self) -> None:
         self.are_current = False
         with suppress(IndexError):
@@ -164,11 +171,7 @@ class ReplicaFile:
                 raise cause from None
             return None
         assert reader is not None
-        readers.idle.append(reader)
-        if readers.are_current:
-            return rows
-        readers.close()
-        return None
+        return rows if readers.put_back(reader) else None
 
     def interrupt(self) -> None:
         """Make a long `apply` of another thread fail."""

@@ -63,7 +63,8 @@ class LocalReplica:
         self._file: ReplicaFile | None = None
         """None while there is none, and while the background task has it."""
         self._confirmation: _Confirmation | None = None
-        self._is_working = self._is_closed = False
+        self._task: asyncio.Task[None] | None = None
+        self._is_closed = False
         self._copies = 0
         """How many attempts to get a copy have followed each other closely."""
         self._copied_ns = self._retry_ns = 0
@@ -181,14 +182,11 @@ class LocalReplica:
     # The background task. Queries go to the nodes while it runs.
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        def ended(_: object) -> None:
-            self._is_working = False
-
-        self._tasks.spawn(work, "local replica").add_done_callback(ended)
-        self._is_working = True
+        self._task = self._tasks.spawn(work, "local replica")
 
     def _is_copy_due(self) -> bool:
-        return not (self._is_working or self._is_closed) and self._now() >= self._retry_ns
+        is_idle = self._task is None or self._task.done()
+        return is_idle and not self._is_closed and self._now() >= self._retry_ns
 
     def _copy_if_due(self) -> None:
         if self._is_copy_due():

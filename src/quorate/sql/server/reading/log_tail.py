@@ -59,9 +59,10 @@ def read_tail(
     state, functions = replica.state, ALLOWED.names
     position = LogPosition(state.cluster, group, applied, 0)
 
-    def answer(entries: list[EntryEffects] | None, end: int = applied) -> None:
+    def answer(entries: list[EntryEffects] | None) -> None:
+        reached = entries[-1].index if entries else known.index
         size = replica.disk_bytes - replica.log_bytes if entries is None else 0
-        done(LogTail(position, entries, end == applied, size, functions))
+        done(LogTail(position, entries, reached == applied, size, functions))
 
     def load(start: int) -> None:
         end = min(log.head_of(start, ANSWER_BYTES), applied)
@@ -69,10 +70,12 @@ def read_tail(
 
     def loaded(end: int, found: Proposals | None) -> None:
         entries = _effects_after(known, found)
-        if entries == [] and end < applied:  # these were Raft's own entries
+        if entries != [] or known.index == applied:
+            answer(entries)
+        elif end < applied:  # these were Raft's own entries
             load(end + 1)
         else:
-            answer(entries, end)
+            answer(None)
 
     if (known.cluster, known.group) != (state.cluster, group) or known.index > applied:
         answer(None)
