@@ -697,10 +697,10 @@ MUTANTS = (
         "if observation",
     ),
     Mutant(
-        "a local replica is confirmed by an earlier state of the node",
-        "sql/server/reading/log_tail.py",
-        "    elif (known.index, known.time_ms) == (applied, state.time_ms) and state.index == applied:\n",
-        "    elif known.index >= applied - 1:\n",
+        "a local replica is confirmed without its missing entries",
+        "sql/local_replica/follower.py",
+        "tail.is_complete and file.apply_if_brief(tail.entries)",
+        "tail.is_complete",
     ),
     Mutant(
         "a read scope misses its program's own write",

@@ -18,6 +18,7 @@ from tests.sql.local_reads import count_local_reads
 from quorate import Access, AsyncClient, Credentials, Permission
 from quorate.client import async_client
 from quorate.errors import InvalidRequest, PermissionDenied, StatementFailed
+from quorate.hosting.groups.replica import GroupLog
 from quorate.runtime.concurrency.observations import OF_PROCESS
 from quorate.sql import read_scope
 from quorate.sql.client.connection import DatabaseConnection
@@ -156,17 +157,15 @@ def test_a_scope_never_goes_back_behind_what_its_program_has_seen(shop: Shop, ho
     shop.run(test)
 
 
-def test_a_deposed_leader_confirms_no_replica(shop: Shop) -> None:
+def test_a_node_that_is_cut_off_confirms_no_replica(shop: Shop) -> None:
     async def test() -> None:
         leader = await shop.cluster.leader_of("databases")
-        shop.database._router._routes["shop"].leader = leader.address
-        await shop.read()
-        shop.cluster.freeze(leader, seconds=20)
+        behind = next(each for each in shop.cluster.nodes if each is not leader)
+        shop.database._router._routes["shop"].leader = behind.address
+        shop.other._router._routes["shop"].leader = leader.address
+        assert await shop.read() == (0, True)
+        shop.cluster.world.network.links.block(leader.name, behind.name)
         await shop.write(1)
-        shop.cluster.freeze(
-            *(each for each in shop.cluster.nodes if each is not leader), seconds=20
-        )
-        shop.database._router._pool.timeout = 60
         assert (await shop.read())[0] == 1
 
     shop.run(test)
@@ -306,19 +305,12 @@ def test_a_replica_that_cannot_follow_gets_a_new_copy(
         elif event == "load":
             await shop.other.save(shop.directory / "saved.db")
             await shop.other.load(shop.directory / "saved.db", replace=True)
-        elif event == "large":
-            monkeypatch.setattr(log_tail, "ENTRY_BYTES_MAX", 1_000)
-            await shop.write("x" * 2_000)
-        elif event == "chunks":
-            monkeypatch.setattr(entry_maker, "ENTRY_BYTES_MAX", 1_000)
+        elif event in ("large", "chunks"):
+            module = log_tail if event == "large" else entry_maker
+            monkeypatch.setattr(module, "ENTRY_BYTES_MAX", 1_000)
             await shop.write("x" * 2_000)
         elif event == "compacted":
-            for node in shop.cluster.nodes:
-                for hosted in node.node._parts.groups._sets.values():
-                    for copy in hosted.hosted.values():
-                        monkeypatch.setattr(
-                            copy.replica._log, "load", lambda *given: given[-1](None)
-                        )
+            monkeypatch.setattr(GroupLog, "load", lambda *given: given[-1](None))
         elif event == "wiped":  # the same numbers, in another history
             file.position = msgspec.structs.replace(file.position, time_ms=1)
         else:

@@ -25,6 +25,7 @@ import quorate.sql
 from quorate.client.portal import Portal
 from quorate.sql import read_scope
 from quorate.sql.asgi import ReadScopeMiddleware
+from quorate.sql.client.router import ClusterRouter
 from quorate.sql.local_replica import follower
 from quorate.sql.local_replica.scopes import CURRENT
 
@@ -89,6 +90,28 @@ def test_later_queries_of_a_scope_stay_in_their_thread(
             with monkeypatch.context() as patch:
                 patch.setattr(Portal, "call", lambda *_, **__: pytest.fail("it needs the loop"))
                 assert list(reader.execute("SELECT x FROM t WHERE id = ?", [2])) == [(1,)]
+
+
+@pytest.mark.parametrize("kind", ["driver", "client"])
+def test_on_the_direct_line_a_scope_sees_its_own_write_and_those_before_it(
+    store: str, url: str, local: list[str], monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    answered, ask = [], ClusterRouter.ask_log_directly
+
+    def asking(*given: Any) -> Any:
+        answered.append(ask(*given))
+        return answered[-1]
+
+    monkeypatch.setattr(ClusterRouter, "ask_log_directly", asking)
+    with connect(url) as connection, quorate.Client(store, timeout=TIMEOUT) as client:
+        database = client.database(url.rpartition("/")[2], local_replica=True)
+        reader, value = connection if kind == "driver" else database, 0
+        while sum(bool(tail and tail.entries) for tail in answered) < 5:
+            with read_scope():
+                assert list(reader.execute(READ)) == [(value,)]
+                reader.execute("UPDATE t SET x = ?", [value := value + 1])
+                assert list(reader.execute(READ)) == [(value,)]
+        assert local
 
 
 def test_threads_share_a_replica_while_rows_and_columns_change(url: str, local: list[str]) -> None:
@@ -276,8 +299,7 @@ def test_a_django_request_reads_locally_outside_of_atomic(url: str) -> None:
     subprocess.run([sys.executable, "-c", SITE, url], check=True)
 
 
-@pytest.mark.parametrize("place", ["memory:", "file:"])
-def test_the_option_works_without_a_cluster(place: str, tmp_path: Path) -> None:
-    with connect(place + str(tmp_path) * (place == "file:")) as connection, read_scope():
+def test_the_option_has_no_effect_in_memory() -> None:
+    with connect("memory:") as connection, read_scope():
         connection.execute("CREATE TABLE t AS SELECT 7")
         assert connection.execute("SELECT * FROM t").fetchall() == [(7,)]
