@@ -691,6 +691,30 @@ MUTANTS = (
         "        elif not follows:\n",
     ),
     Mutant(
+        "a read scope uses a confirmation from before it began",
+        "sql/local_replica/follower.py",
+        "if moment < scope.began or observation",
+        "if observation",
+    ),
+    Mutant(
+        "a local replica is confirmed without its missing entries",
+        "sql/local_replica/follower.py",
+        "tail.is_complete and file.apply_if_brief(tail.entries)",
+        "tail.is_complete",
+    ),
+    Mutant(
+        "a read scope misses its program's own write",
+        "sql/local_replica/follower.py",
+        " or observation is not self._observations.last:",
+        ":",
+    ),
+    Mutant(
+        "a local replica is confirmed without a quorum",
+        "sql/server/service.py",
+        "            self._when_readable(request, reply, partial(self._send_tail, request, reply))\n",
+        "            self._send_tail(request, reply)\n",
+    ),
+    Mutant(
         "a database's file is not synced before the log lets entries go",
         SQL + "applying/replica.py",
         "                self._sync(path)\n        except (apsw.Error, OSError) as error:\n",

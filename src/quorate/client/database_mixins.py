@@ -17,9 +17,10 @@ from quorate.errors import StatementFailed
 from quorate.runtime.interpreter.callbacks import plain_function
 from quorate.sql.client.database import Database, Transaction, Tries
 from quorate.sql.client.direct_calls import plan_commit
-from quorate.sql.client.parameters import Given
+from quorate.sql.client.parameters import Given, plain, storable
 from quorate.sql.client.result import Result
 from quorate.sql.client.syntax import QUERIES, verb_of
+from quorate.sql.local_replica.scopes import is_in_scope
 from quorate.store.types import ReadConsistency
 
 Returned = TypeVar("Returned")
@@ -46,6 +47,19 @@ class DatabaseBody(DirectCalls[Database], Generic[TransactionT]):
     @timeout.setter
     def timeout(self, seconds: float) -> None:
         self._wrapped.timeout = self._timeout = seconds
+
+    def _read_locally(self, sql: str, parameters: Given) -> Result | None:
+        """Return the result of a query in a read scope, or None if the nodes have to run it."""
+        replica, portal = self._wrapped._replica, self._portal  # noqa: SLF001  its own twin
+        if replica is None or not is_in_scope() or may_write(sql):
+            return None
+        text, values = plain(sql), storable(parameters)
+        on_loop = partial(portal.call, partial(replica.read, text, values))
+        if may_call_directly(portal, self._wrapped.timeout):
+            rows = replica.read_blocking(text, values, 0, portal.run, on_loop)
+        else:  # the query has to wait for the thread's interrupted write
+            rows = on_loop()
+        return None if rows is None else Result(rows)
 
     def batches(
         self,

@@ -21,6 +21,7 @@ from quorate.platforms.processes import after_fork
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.client.connection import DatabaseConnection, Isolation
 from quorate.sql.client.direct_calls import SqlCall
+from quorate.sql.client.syntax import QUERIES, verb_of
 from quorate.sql.requests import Parameters, Rows
 from quorate.store.credentials import Credentials
 from quorate.store.port import Store
@@ -148,6 +149,7 @@ class ThreadLink(Link):
         credentials: Credentials | None = None,
         tls: TlsConfig | None = None,
         timeout: float | None = None,
+        local_replica: bool | int = False,
     ) -> None:
         self._user = object()
         self._client: SharedClient | None = None
@@ -169,8 +171,9 @@ class ThreadLink(Link):
             client = _locked(join)
             self._portal = client.portal
             self.store = client.client.store
+            database = partial(client.client.database, url.name, local_replica=local_replica)
             self.connection = self._portal.run(
-                lambda: DatabaseConnection(client.client.database(url.name), timeout=timeout)
+                lambda: DatabaseConnection(database(), timeout=timeout)
             )
             # If somebody forgets to close a connection, its transaction must not hold up others.
             abandon = self.connection.abandon
@@ -191,6 +194,14 @@ class ThreadLink(Link):
     def run(self, text: str, parameters: Parameters, *, streams: bool = False) -> Rows:
         """Run a statement as `DatabaseConnection.run` does."""
         run = partial(self.connection.run, text, (parameters,), streams=streams)
+        if (replica := self.connection.usable_replica()) is not None:
+            self._failed_commit, last_row = None, self.connection.last_row
+            rows = replica.read_now(text, parameters, last_row)
+            if rows is None and verb_of(text) in QUERIES and self._is_direct():
+                whole = partial(self.call, run)
+                rows = replica.read_blocking(text, parameters, last_row, self._portal.run, whole)
+            if rows is not None:
+                return rows
         if self._is_direct():
             on_loop = partial(self.connection.shield, run)
             if call := self.connection.direct.plan(text, parameters, on_loop):

@@ -8,6 +8,8 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable, Container, Mapping, Sequence
+from functools import lru_cache
+from itertools import chain
 from typing import Any, Final, TypeAlias
 
 from quorate.sql.client.parameters import plain
@@ -106,17 +108,33 @@ def converters_of(
     columns: Sequence[tuple[str, str | None]], detect_types: int, text_factory: Any
 ) -> list[Convert | None]:
     """Return for each column what makes its values, or None if they stay as they are."""
-    return [_converter(name, kind, detect_types, text_factory) for name, kind in columns]
+    by_column, all_keys = _keys_of(tuple(columns), detect_types)
+    if text_factory is str and all_keys.isdisjoint(sqlite3.converters):
+        return [None] * len(columns)
+    return [_converter(keys, text_factory) for keys in by_column]
 
 
-def _converter(name: str, kind: str | None, detect_types: int, text_factory: Any) -> Convert | None:
+@lru_cache(maxsize=512)
+def _keys_of(
+    columns: tuple[tuple[str, str | None], ...], detect_types: int
+) -> tuple[list[list[str]], frozenset[str]]:
+    """Return the names under which converters are looked for: by column, and all together."""
+    by_column = [_keys_of_column(name, kind, detect_types) for name, kind in columns]
+    return by_column, frozenset(chain.from_iterable(by_column))
+
+
+def _keys_of_column(name: str, kind: str | None, detect_types: int) -> list[str]:
     keys = []
     if detect_types & sqlite3.PARSE_COLNAMES and (found := _IN_NAME.search(name)):
         keys.append(found[1])
     if detect_types & sqlite3.PARSE_DECLTYPES and kind:
         keys.append(re.split(r"[ (]", kind, maxsplit=1)[0])
+    return [key.upper() for key in keys]
+
+
+def _converter(keys: list[str], text_factory: Any) -> Convert | None:
     for key in keys:
-        converter = sqlite3.converters.get(key.upper())
+        converter = sqlite3.converters.get(key)
         if converter is not None:
             return _of_bytes(converter)
     if text_factory is str:

@@ -47,11 +47,14 @@ from quorate.sql.client.syntax import (
     pragma_of,
     verb_of,
 )
+from quorate.sql.local_replica.follower import LocalReplica
+from quorate.sql.local_replica.scopes import is_in_scope
 from quorate.sql.requests import (
     End,
     Parameters,
     Rows,
 )
+from quorate.sql.settings import ONLY_FOR_WRITES
 
 __all__ = ["DatabaseConnection", "Isolation"]
 
@@ -69,6 +72,7 @@ class DatabaseConnection:
 
     def __init__(self, database: Database, *, timeout: float | None = None) -> None:
         self.database = database
+        self._replica = database._replica  # noqa: SLF001  two classes, one idea
         self._channel = Channel(database, database.timeout if timeout is None else max(timeout, 0))
         self._state = state = ClientState(self._channel)
         self._calls = Calls(state)
@@ -173,10 +177,34 @@ class DatabaseConnection:
         async with self._calls.exclusive():
             try:
                 with self._calls.interruptible():
+                    if self._replica and (rows := await self._read_locally(text, parameters)):
+                        return rows
                     return await self._run_one(text, parameters, streams=streams)
             finally:
                 if self._channel.has_temporary:
                     await self._copy_temporary()
+
+    def usable_replica(self) -> LocalReplica | None:
+        """Return the local replica, if the next query may use it. Any thread may ask."""
+        if self._replica is None or not (is_in_scope() and self._calls.is_idle):
+            return None
+        return self._replica if self._may_read_locally() else None
+
+    async def _read_locally(self, text: str, parameters: tuple[Parameters, ...]) -> Rows | None:
+        assert self._replica is not None
+        if len(parameters) != 1 or verb_of(text) not in QUERIES or not self._may_read_locally():
+            return None
+        return await self._replica.read(text, parameters[0], self.last_row, patient=True)
+
+    def _may_read_locally(self) -> bool:
+        """Return whether a query would see the latest state, and nothing of this connection."""
+        state = self._state
+        opened = state.transaction
+        if opened is not None and (opened.is_lost or not opened.is_implicit):
+            return False
+        if self._channel.has_temporary or state.defers_keys or state.unread is not None:
+            return False
+        return state.settings.keys() <= ONLY_FOR_WRITES
 
     async def peek(self, query: str, parameters: Parameters = ()) -> Rows:
         """Run a query that is not the user's, so that it fixes no state for the transaction."""

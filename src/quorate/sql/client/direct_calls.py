@@ -11,6 +11,7 @@ import msgspec
 
 from quorate.engines.cluster.direct_call import DirectCall
 from quorate.engines.cluster.direct_line import OpenLine
+from quorate.runtime.concurrency.observations import OF_PROCESS
 from quorate.sql.client.database import READS_COUNTER, Database, Transaction
 from quorate.sql.client.result import Result
 from quorate.sql.client.syntax import CHANGES, verb_of
@@ -54,6 +55,14 @@ class SqlCall(DirectCall[Returned], Generic[Returned]):
     ) -> None:
         super().__init__(line, request)
         self._on_loop = on_loop
+
+    def ask(self) -> None:
+        """Send the request, and let read scopes see what it may have written or shown."""
+        observation = object()
+        try:
+            super().ask()
+        finally:
+            OF_PROCESS.last = observation  # no signal handler can run before an assignment
 
     async def on_loop(self) -> Returned:
         """Run the same call on the loop."""

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Mapping
+from functools import lru_cache, wraps
 from itertools import pairwise
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from quorate.sql.lexer import (
     FIRST_WORD,
@@ -23,6 +25,10 @@ QUERIES: Final = frozenset(("SELECT", "VALUES", "EXPLAIN"))
 CONTROLS: Final = frozenset(("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"))
 """How statements begin for which `control_of` has to be asked."""
 
+TEXTS_KEPT: Final = 512
+KEPT_LENGTH_MAX: Final = 8_192
+
+Found = TypeVar("Found")
 _CHANGE: Final = re.compile("|".join(sorted(CHANGES)), re.IGNORECASE)
 _OPERATORS: Final = frozenset(
     ("like", "glob", "regexp", "match", "current_date", "current_time", "current_timestamp")
@@ -71,6 +77,17 @@ class Pragma(NamedTuple):
     value: str | None
 
 
+def _remembered(function: Callable[[str], Found]) -> Callable[[str], Found]:
+    """Keep the results for recent texts that are not long. Programs repeat their statements."""
+    cached = lru_cache(maxsize=TEXTS_KEPT)(function)
+
+    @wraps(function)
+    def ask(text: str) -> Found:
+        return cached(text) if len(text) < KEPT_LENGTH_MAX else function(text)
+
+    return ask
+
+
 def first_word(text: str) -> str:
     """Return the first word of a statement, in capitals."""
     match = FIRST_WORD.match(text)
@@ -88,6 +105,7 @@ def verb_of(text: str) -> str:
     return verb
 
 
+@_remembered
 def starts_with_change(text: str) -> bool:
     """Return whether the very first word is one of `CHANGES`. Only that counts for `sqlite3`."""
     return _CHANGE.match(text, skip_space(text)) is not None
@@ -136,7 +154,8 @@ def creates_temporary(text: str) -> bool:
     return _TEMPORARY.match(_bare(text)) is not None
 
 
-def placeholders_of(text: str) -> tuple[int, dict[int, str]]:
+@_remembered
+def placeholders_of(text: str) -> tuple[int, Mapping[int, str]]:
     """Return how many parameters a statement has, and by their places from 0 on their names.
 
     A name has its sign, as in `:a` and `?1`. A `?` has none.
