@@ -26,6 +26,7 @@ BENCHMARKS: Final = {
     "maps": ("--seconds", "0.7"),
     "maps.equals": ("--seconds", "1"),
     "database": ("--seconds", "0.7"),
+    "pages": (),
     "files": ("--size", "256", "--files", "2000", "--seconds", "1"),
     "files.engines": (),
     "files.minio": (),

@@ -11,13 +11,14 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 from random import Random
 from statistics import quantiles
 from typing import Any, Final, NamedTuple
 
-from benchmarks import report
+from benchmarks import report, warm_up
 from benchmarks.database.peers import ACCOUNTS, POSTGRES, Peer, PostgreSql, Quorate
 
 READS: Final = 20
@@ -28,9 +29,8 @@ WAYS: Final = {"replica": "local replica", "leader": "no replica"}
 METHOD: Final = (
     "Pages per second from one Django worker with a persistent connection. A page reads {} rows by "
     "their keys, while another process updates {} of them a second. Both databases have three "
-    "nodes, and are warmed until the rate stops rising."
+    f"nodes. {warm_up.METHOD}"
 )
-WARM_ROUNDS_MAX: Final = 10
 urlpatterns: list[Any] = []
 """Django finds the views here."""
 
@@ -95,22 +95,22 @@ def measure(
             for each in pairs[name]:
                 stack.callback(each.close)
 
-        def run(name: str, view: str) -> Round:
+        def run(name: str, view: str, seconds: float) -> Round:
             for each in pairs[name]:
                 each.begin(view, seconds)
             pages, _ = (each.result() for each in pairs[name])
             return pages
 
+        def one_pass(name: str) -> list[float]:
+            return [run(name, view, warm_up.ROW_SECONDS).rate for view in VIEWS]
+
         cases = [(name, view) for view in VIEWS for name in pairs]
-        for case in cases:  # warm until the rate stops rising
-            best = 0.0
-            for _ in range(WARM_ROUNDS_MAX):
-                if (rate := run(*case).rate) <= best * 1.02:
-                    break
-                best = rate
+        for name in pairs:
+            warm_up.run_blocking(name, partial(one_pass, name))
         for number in range(rounds):
             for case in cases[::-1] if number % 2 else cases:
-                found.setdefault(case, []).append(run(*case))
+                warm_up.until_idle_blocking()
+                found.setdefault(case, []).append(run(*case, seconds))
     return found
 
 

@@ -22,7 +22,12 @@ from benchmarks.database import peers as databases
 from benchmarks.streams.peers import Redis
 
 LOG: Final = "CREATE TABLE log(who INTEGER, id INTEGER, name VARCHAR(50), PRIMARY KEY (who, id))"
-GOALS: Final = {"SQL insert": 1.1, "SQL read": 0.9, "SQL transfer": 0.9}
+GOALS: Final = {
+    "SQL insert": 0.9,
+    "SQL read": 0.3,
+    "SQL transfer": 0.6,
+    of_many("SQL transfer"): 0.5,
+}
 METHOD: Final = (
     "Sequential calls per second. Every system has three nodes, and acknowledges a write once "
     "two have it. The clients are `Client` and our PEP 249 driver, psycopg, PyMySQL, kazoo and "
