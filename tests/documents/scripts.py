@@ -375,8 +375,12 @@ SCRIPTS = [
         """
         @ DATABASES = > settings.py
         echo 'INSTALLED_APPS = ["django.contrib.contenttypes"]' >> settings.py
+        @ MIDDLEWARE = > replica.py
+        echo 'MIDDLEWARE = []' | cat - replica.py >> settings.py
         python -m django migrate --settings settings
         quorate sql shop .tables | has django_content_type
+        export DJANGO_SETTINGS_MODULE=settings
+        python -c 'from django.core import wsgi; wsgi.get_wsgi_application()'
         """,
         nodes=1,
     ),
