@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import tempfile
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import apsw
@@ -24,6 +27,7 @@ from quorate.sql import read_scope
 from quorate.sql.client.connection import DatabaseConnection
 from quorate.sql.client.database import Database
 from quorate.sql.client.router import ClusterRouter
+from quorate.sql.local_replica import reader
 from quorate.sql.local_replica.directory import LOCK, PREFIX
 from quorate.sql.local_replica.file import ReplicaFile
 from quorate.sql.server import service
@@ -343,7 +347,7 @@ def test_a_time_limit_that_interrupts_the_read_of_a_page_is_raised(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupted(*_: object) -> bytes:
-        raise TimeoutError
+        raise TimeoutError(errno.ETIMEDOUT, "the time is over")
 
     async def test() -> None:
         await shop.write(1)
@@ -353,7 +357,20 @@ def test_a_time_limit_that_interrupts_the_read_of_a_page_is_raised(
                 patch.setattr(PAGES, "read", interrupted)
                 with pytest.raises(TimeoutError):
                     shop.database._replica.read_now(READ, (), 0)
-        assert (await shop.read())[0] == 1
+        assert (await shop.read(), shop.copies) == ((1, True), 1)
+
+    shop.run(test)
+
+
+def test_a_query_with_few_slow_steps_goes_to_the_nodes(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    query = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100) SELECT sum(i) FROM n"
+
+    async def test() -> None:
+        monkeypatch.setattr(reader, "CPU_SECONDS_MAX", 0.1)
+        monkeypatch.setattr(reader, "time", SimpleNamespace(thread_time=count().__next__))
+        assert await shop.read(query) == (5050, False)
 
     shop.run(test)
 
@@ -436,13 +453,14 @@ def test_a_reader_gets_only_committed_rows_and_only_while_it_may(shop: Shop) -> 
 
 
 def test_a_new_replica_deletes_the_files_of_a_killed_process_only(shop: Shop) -> None:
-    dead = shop.directory / f"{PREFIX}dead"
-    dead.mkdir()
-    (dead / LOCK).touch()
+    dead, starting = (shop.directory / f"{PREFIX}{name}" for name in ("dead", "starting"))
+    for directory, content in ((dead, "1"), (starting, "")):
+        directory.mkdir()
+        (directory / LOCK).write_text(content)
     (dead / "replica.db").touch()
 
     async def test() -> None:
-        assert not dead.exists()
+        assert (dead.exists(), starting.exists()) == (False, True)
         async with shop.cluster.client() as second:
             shop.database = second.database("shop", local_replica=True)
             await shop.warm()

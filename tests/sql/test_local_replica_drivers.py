@@ -215,6 +215,45 @@ def test_a_forked_child_leaves_the_file_alone_and_the_exit_deletes_it(
     assert not list(tmp_path.iterdir())
 
 
+FORKING_BESIDE_A_QUERY = """
+import os, sys, threading, time, types
+import quorate.sql
+from quorate.sql.local_replica import file, forks, reader
+
+connection = quorate.sql.connect(sys.argv[1], 60, local_replica=True, check_same_thread=False)
+replica = connection._link.connection._replica
+has_begun, may_end = threading.Semaphore(0), threading.Semaphore(0)
+while replica._confirmation is None:
+    with quorate.sql.read_scope():
+        connection.execute("SELECT 1")
+reader.Reader.run = lambda *_: (has_begun.release(), may_end.acquire(), None)[2]
+threading.Thread(target=replica._file.query, args=("SELECT 2", (), 0)).start()
+has_begun.acquire()
+if sys.argv[2] == "ends":
+    forks.STALLED_SECONDS = 60
+    forks.time = types.SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: may_end.release())
+else:
+    forks.STALLED_SECONDS = 0
+if not (child := os.fork()):
+    try:
+        file.ReplicaFile(1, ()).close()
+    except quorate.StorageFailed:
+        os._exit(1)
+    os._exit(0)
+may_end.release()
+print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="it needs fork")
+@pytest.mark.parametrize(("query", "is_refused"), [("ends", 0), ("stalls", 1)])
+def test_a_fork_waits_for_a_query_or_else_its_child_has_no_replica(
+    url: str, query: str, is_refused: int
+) -> None:
+    output = subprocess.check_output([sys.executable, "-c", FORKING_BESIDE_A_QUERY, url, query])
+    assert int(output) == is_refused
+
+
 def test_sqlalchemy_reads_locally_until_its_transaction_writes(url: str, local: list[str]) -> None:
     engine = sqlalchemy.create_engine(f"{url}?local_replica=true&timeout={TIMEOUT}")
     with engine.connect() as connection:

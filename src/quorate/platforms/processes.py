@@ -32,6 +32,12 @@ def cpu_count() -> int:
     return os.cpu_count() or 1
 
 
+def before_fork(function: Callable[[], object]) -> None:
+    """Call a function before each fork, where processes can fork."""
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(before=function)
+
+
 def after_fork(function: Callable[[], object]) -> None:
     """Call a function in each forked child. Windows never forks."""
     if hasattr(os, "register_at_fork"):

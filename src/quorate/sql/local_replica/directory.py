@@ -13,7 +13,7 @@ from quorate.runtime.disk.scratch import ScratchDirectory
 
 PREFIX: Final = "quorate-replica-"
 LOCK: Final = "lock"
-"""The file that is locked for as long as the directory is in use."""
+"""The file that is locked for as long as the directory is in use. It is empty until then."""
 
 
 class ReplicaDirectory:
@@ -25,6 +25,7 @@ class ReplicaDirectory:
         self.file = str(own / "replica.db")
         try:
             self._lock = open_locked(own / LOCK, os.O_RDWR | os.O_CREAT, 0o600)
+            os.write(self._lock, b"1")
         except OSError:
             self._scratch.remove()
             raise
@@ -40,5 +41,6 @@ class ReplicaDirectory:
 
 def _remove_if_abandoned(directory: Path) -> None:
     with suppress(OSError):  # it is in use, or belongs to another user
-        os.close(open_locked(directory / LOCK, os.O_RDWR))
-        shutil.rmtree(directory)
+        if (directory / LOCK).stat().st_size:
+            os.close(open_locked(directory / LOCK, os.O_RDWR))
+            shutil.rmtree(directory)

@@ -7,9 +7,10 @@ never synced or opened a second time, so its position is kept in memory.
 from __future__ import annotations
 
 import weakref
-from collections.abc import Collection, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from threading import get_ident
 from typing import Final
 
 import apsw
@@ -19,6 +20,7 @@ from quorate.errors import LimitExceeded, StorageFailed
 from quorate.runtime.interpreter.process_bound import OwningProcess
 from quorate.sql.entry import Effect, SequenceRows, TableRows, decode_effect
 from quorate.sql.local_replica.directory import ReplicaDirectory
+from quorate.sql.local_replica.forks import IN_SQLITE, INHERITED, check_sqlite
 from quorate.sql.local_replica.reader import TEXTS_MAX, NotLocalError, Reader
 from quorate.sql.requests import EntryEffects, LogPosition, Parameters, Rows
 from quorate.sql.server.applying.effects import apply_effects
@@ -29,6 +31,18 @@ CHECKPOINT_PAGES: Final = 1_000
 BRIEF_ENTRIES: Final = 64
 BRIEF_BYTES: Final = 32 * 1024
 """At most this much is applied on the event loop, where it takes a few milliseconds."""
+
+
+@contextmanager
+def _in_sqlite() -> Iterator[None]:
+    """Let a fork wait for the block."""
+    is_outermost = get_ident() not in IN_SQLITE
+    try:
+        IN_SQLITE.add(get_ident())
+        yield
+    finally:
+        if is_outermost:
+            IN_SQLITE.discard(get_ident())
 
 
 class _Readers:
@@ -62,24 +76,28 @@ class _Resources:
         self.writer: Replica | None = None
         self._process = OwningProcess()
 
+    @_in_sqlite()
     def free(self) -> None:
-        if self._process.is_current:
-            self.readers.close()
-            if self.writer is not None:
-                with suppress(apsw.Error):  # at exit, another thread may still be using it
-                    self.writer.sqlite.close(True)  # noqa: FBT003  apsw's name for it is "force"
-            self.directory.remove()
+        if not self._process.is_current:
+            INHERITED.append(self)
+            return
+        self.readers.close()
+        if self.writer is not None:
+            with suppress(apsw.Error):  # at exit, another thread may still be using it
+                self.writer.sqlite.close(True)  # noqa: FBT003  apsw's name for it is "force"
+        self.directory.remove()
 
 
 class ReplicaFile:
     """A file that gets its content by `append`, and is used after `open`. All methods block.
 
-    `functions` are as for `Reader`. Raises OSError.
+    `functions` are as for `Reader`. Raises OSError and StorageFailed.
     """
 
     position: LogPosition
 
     def __init__(self, bytes_max: int, functions: Collection[str]) -> None:
+        check_sqlite()
         self.functions = functions
         self.failure = ""
         """Why a query could not read the file."""
@@ -93,6 +111,7 @@ class ReplicaFile:
         with Path(self._path).open("ab") as file:
             file.write(content)
 
+    @_in_sqlite()
     def open(self, source: LogPosition) -> None:
         """Open the complete copy of the database that `source` names.
 
@@ -111,6 +130,7 @@ class ReplicaFile:
         sqlite.pragma("max_page_count", max(self._bytes_max // sqlite.pragma("page_size"), 1))
         self.position = replace(source, index=writer.index, time_ms=writer.state.time_ms)
 
+    @_in_sqlite()
     def apply_if_brief(self, entries: Sequence[EntryEffects]) -> bool:
         """Apply entries if that is certain to be quick, and return whether it was.
 
@@ -125,6 +145,7 @@ class ReplicaFile:
         self._write(missing, entries)
         return True
 
+    @_in_sqlite()
     def apply(self, entries: Sequence[EntryEffects]) -> None:
         """Apply any entries, and skip those that the file has.
 
@@ -146,6 +167,14 @@ class ReplicaFile:
 
     def query(self, text: str, parameters: Parameters, last_row: int) -> Rows | None:
         """Return the result of a query, or None if the nodes have to run it. Any thread may ask."""
+        thread = get_ident()
+        try:  # not `_in_sqlite`, which an exception of a signal handler could leave unfinished
+            IN_SQLITE.add(thread)
+            return self._query(text, parameters, last_row)
+        finally:
+            IN_SQLITE.discard(thread)
+
+    def _query(self, text: str, parameters: Parameters, last_row: int) -> Rows | None:
         readers = self._resources.readers
         if not readers.are_current or self.failure or text in readers.not_local:
             return None
@@ -166,9 +195,6 @@ class ReplicaFile:
             if not isinstance(error, apsw.Error):
                 raise
             self.failure = f"it can't be read: {error}"
-            # A signal handler's TimeoutError is an OSError, which passes for a fault of the disk.
-            if isinstance(cause := error.__context__, OSError) and cause.errno is None:
-                raise cause from None
             return None
         assert reader is not None
         return rows if readers.put_back(reader) else None

@@ -6,6 +6,7 @@ to the nodes. That includes every error, so its message and its code are always 
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection, Iterable
 from typing import Any, Final, TypeAlias
 
@@ -21,8 +22,9 @@ from quorate.sql.server.statements.visible_schema import MENTION
 RESULT_BYTES_MAX: Final = 4 * 1024 * 1024
 """The nodes can send a larger result in parts."""
 STEPS_MAX: Final = 1_000_000
-"""Some hundredths of a second. A longer query needs timeouts, and must not block an event loop."""
-STEPS_APART: Final = 10_000
+CPU_SECONDS_MAX: Final = 0.1
+"""A longer query needs timeouts, and must not block an event loop. Long texts make steps slow."""
+STEPS_APART: Final = 200
 TEXTS_MAX: Final = 1_024
 """How many texts are remembered."""
 FUNCTIONS_OF_NODES: Final = frozenset(
@@ -50,7 +52,8 @@ class _Guard:
     def __init__(self, functions: Collection[str]) -> None:
         self._functions = FUNCTIONS_OF_NODES.union(functions)
         self.steps = 0
-        self.has_denied = False
+        self._until = 0.0
+        self.is_slow = self.has_denied = False
         self.columns: Columns = ()
 
     def authorize(self, operation: int, table: str | None, function: str | None, *_: Any) -> int:
@@ -66,8 +69,12 @@ class _Guard:
         return apsw.SQLITE_OK if is_local else apsw.SQLITE_DENY
 
     def is_too_slow(self) -> bool:
+        now = time.thread_time()
+        if not self.steps:
+            self._until = now + CPU_SECONDS_MAX
         self.steps += STEPS_APART
-        return self.steps > STEPS_MAX
+        self.is_slow = self.steps > STEPS_MAX or now > self._until
+        return self.is_slow
 
     def describe(self, cursor: apsw.Cursor, *_: object) -> bool:
         self.columns = cursor.get_description()
@@ -102,13 +109,13 @@ class Reader:
             if not is_query or SEVERAL.search(text) or MENTION.search(text) or "\0" in text:
                 raise NotLocalError
             cursor.exec_trace = guard.describe
-        guard.steps, guard.has_denied = 0, False
+        guard.steps, guard.is_slow, guard.has_denied = 0, False, False
         try:
             rows = _fetch(cursor.execute(text, parameters))
         except (apsw.CorruptError, apsw.NotADBError, apsw.IOError, apsw.CantOpenError):
             raise
         except (apsw.Error, UnicodeError, KeyError, MemoryError) as error:
-            if guard.has_denied or guard.steps > STEPS_MAX:
+            if guard.has_denied or guard.is_slow:
                 raise NotLocalError from error
             return None
         finally:

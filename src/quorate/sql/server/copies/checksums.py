@@ -17,6 +17,7 @@ from __future__ import annotations
 import os
 import struct
 import sys
+import traceback
 from array import array
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -176,6 +177,8 @@ class CheckedFile(_Checked):
             with self.pending:
                 return PAGES.read(descriptor, amount, offset).ljust(amount, b"\0")
         except OSError as error:
+            if _is_time_limit(error):
+                raise
             self.fail(f"the disk can't read {self.path}: {error}")
 
     def fail(self, finding: str) -> NoReturn:
@@ -394,6 +397,13 @@ _files: Final[dict[str, CheckedFile]] = {}
 """The open files by their real paths."""
 _NAME: Final = "quorate-checksums"
 _VFS: Final = _Vfs(_NAME, "", maxpathname=4096)
+
+
+def _is_time_limit(error: OSError) -> bool:
+    """Return whether a signal handler of the program has raised this, and not the system."""
+    *_, (innermost, _) = traceback.walk_tb(error.__traceback__)
+    is_ours = str(innermost.f_globals.get("__name__")).startswith("quorate.")
+    return isinstance(error, TimeoutError) and not is_ours
 
 
 def connect(path: str, flags: int = apsw.SQLITE_OPEN_READWRITE) -> apsw.Connection:
