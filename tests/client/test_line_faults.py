@@ -276,6 +276,29 @@ def test_a_commit_of_another_thread_includes_the_statement_on_the_line(
     assert database.execute("SELECT count(*) FROM t").scalar() == 1
 
 
+def test_a_line_stays_with_its_caller_while_another_thread_ends_the_call(
+    cluster: LocalCluster, lines: Lines
+) -> None:
+    url = f"{cluster.url}/{new_name()}"
+    with (
+        closing(quorate.sql.connect(url, PATIENCE_SECONDS, check_same_thread=False)) as connection,
+        ThreadPoolExecutor(1) as other,
+    ):
+        connection.execute("CREATE TABLE t(x)")
+        (link,) = connection._link.connection.database._router._pool._links.values()
+        idle = []
+
+        def commit_meanwhile(ask: Callable[[], Any]) -> Any:
+            answer = ask()
+            other.submit(connection._link.call, connection._link.connection.commit).result()
+            idle.append(len(link.direct_line._idle))
+            return answer
+
+        lines.once(commit_meanwhile)
+        connection.execute("INSERT INTO t VALUES (1)")
+        assert [*idle, len(link.direct_line._idle)] == [0, 1]
+
+
 def test_a_frozen_leader_is_left_and_the_statement_happens_once(
     three_nodes: LocalCluster, lines: Lines
 ) -> None:

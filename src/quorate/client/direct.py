@@ -32,11 +32,10 @@ def call_directly(portal: Portal, call: DirectCall[Result], *, goes_on: bool) ->
     """Return or raise what the call on the loop would. `goes_on` is that of `Portal.call`."""
     try:
         call.ask()
-        if not call.is_accepted:
-            return portal.call(call.outcome)
+        result = call.result if call.is_accepted else portal.call(call.outcome)
         call.release()
     except BaseException as error:
-        if call.is_accepted or not portal.is_open:
+        if call.is_over or not portal.is_open:
             call.release()
         if call.is_over:
             raise
@@ -45,7 +44,7 @@ def call_directly(portal: Portal, call: DirectCall[Result], *, goes_on: bool) ->
             raise OutcomeUnknown(message) from error
         portal.finish_later(call.go_on if goes_on else call.cancel)
         raise
-    return call.result
+    return result
 
 
 class DirectCalls(Generic[Wrapped]):

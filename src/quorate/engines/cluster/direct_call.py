@@ -43,6 +43,7 @@ class DirectCall(Generic[Result]):
     task: asyncio.Task[Result] | None = None
     is_adopted = False
     """Whether the loop has taken over."""
+    _is_asking = _has_ended = _must_close = False
 
     def __init__(self, line: OpenLine, request: Any) -> None:
         self.line = line
@@ -52,20 +53,26 @@ class DirectCall(Generic[Result]):
     @property
     def is_over(self) -> bool:
         """Whether nothing is left to do for the loop."""
-        return self.is_accepted or (self.task is not None and self.task.done())
+        return self.is_accepted or self._has_ended
 
     # In the caller's thread.
 
     def ask(self) -> None:
         """Send the request if it is small and valid, and accept the answer if it is the usual."""
         if (encoded := _encoded(self.request)) and self._claim():
-            self.may_be_sent = True
-            self._accept(self.line.ask(encoded, self._waits_on))
+            self.may_be_sent = self._is_asking = True
+            try:
+                self._accept(self.line.ask(encoded, self._waits_on))
+            finally:
+                self._is_asking = False
 
     def release(self) -> None:
-        """Let other calls have the line."""
-        while self._held:
-            self._held.pop().release()
+        """Let other calls have the line, unless the caller still waits on it."""
+        while self._held and not self._is_asking:
+            line = self._held.pop()
+            if self._must_close:
+                line.close()
+            line.release()
 
     def _claim(self) -> bool:
         """Return whether the request may still be sent, and keep other calls behind it."""
@@ -143,8 +150,10 @@ class DirectCall(Generic[Result]):
 
     def _end(self, task: asyncio.Task[Result]) -> None:
         self.is_recalled = True  # background tasks that it has started still have its context
-        if task.cancelled() or isinstance(task.exception(), Unavailable | OutcomeUnknown):
-            self.line.close()  # its next request could overtake the recall
+        # After these, the line's next request could overtake the recall.
+        unsure = Unavailable | OutcomeUnknown
+        self._must_close = task.cancelled() or isinstance(task.exception(), unsure)
+        self._has_ended = True
         self.release()
 
 

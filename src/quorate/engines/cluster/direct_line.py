@@ -114,7 +114,12 @@ class DirectLine:
         now = time.monotonic()
         if now >= self._opens_at and type(self._dialer.network) is RealNetwork:
             self._opens_at = now + PAUSE_SECONDS
-            start_thread(lambda: self._open(target))
+            # An interrupted `Thread.start` may keep a lock, so the loop calls it.
+            try:
+                target.loop.call_soon_threadsafe(start_thread, partial(self._open, target))
+            except RuntimeError:
+                if not target.loop.is_closed():  # it is a signal handler's
+                    raise
 
     def _exists(self) -> bool:
         """Return whether a line is open or in use. A new one would end the recall of its call."""
