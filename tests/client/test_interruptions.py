@@ -148,6 +148,20 @@ def a_connections_statement(sql: str, world: World, interrupt: Interruption) -> 
     assert world.rows() == ([] if is_open else [1])
 
 
+def a_write_and_another_connection(
+    level: str | None, world: World, interrupt: Interruption
+) -> None:
+    insert, count = "INSERT INTO t VALUES (1)", "SELECT count(*) FROM t"
+    with world.connect(isolation_level=level) as one, world.connect() as other:
+        if level is None:
+            interrupt(lambda: one.execute(insert))
+        else:
+            one.execute(insert)
+            interrupt(one.commit)
+        (seen,) = other.execute(count).fetchone()
+    assert world.database.execute("DELETE FROM t").rowcount == seen
+
+
 def a_statement_in_a_connections_transaction(world: World, interrupt: Interruption) -> None:
     with world.connect() as connection:
         connection.execute("INSERT INTO t VALUES (1)")
@@ -491,6 +505,8 @@ SCENARIOS: Final[dict[str, Scenario]] = {
     "rollback and begin": partial(
         the_end_of_a_connections_transaction, "rollback", autocommit=False
     ),
+    "commit and another connection": partial(a_write_and_another_connection, ""),
+    "insert and another connection": partial(a_write_and_another_connection, None),
     "failing commit": a_commit_that_fails,
     "with connection": a_connections_block,
     "with connection that fails": partial(a_connections_block, fails=True),
@@ -585,6 +601,7 @@ def a_change_in_a_transaction(begins: bool, world: World, interrupt: Interruptio
 DIRECT: Final[dict[str, Scenario]] = {
     **{name: SCENARIOS[name] for name in ("key", "map", "statement", "commit", "begin")},
     **{name: SCENARIOS[name] for name in ("failing commit", "db.transaction")},
+    **{name: each for name, each in SCENARIOS.items() if name.endswith("another connection")},
     "message": a_message,
     "first change": partial(a_change_in_a_transaction, True),
     "later change": partial(a_change_in_a_transaction, False),

@@ -175,6 +175,7 @@ class ThreadLink(Link):
             self.connection = self._portal.run(
                 lambda: DatabaseConnection(database(), timeout=timeout)
             )
+            self.connection.linger()
             # If somebody forgets to close a connection, its transaction must not hold up others.
             abandon = self.connection.abandon
             self._finalizer = weakref.finalize(self, _forget, client, self._user, abandon)
@@ -189,12 +190,15 @@ class ThreadLink(Link):
         As with a file, the exception of a signal handler leaves the transaction open.
         """
         self._failed_commit = None
-        return self._noting(self._portal.call, lambda: self.connection.shield(function))
+        # With something to undo, the thread's next call waits however long a commit takes.
+        call: Callable[[Callable[[], Coroutine[Any, Any, Result]]], Result]
+        call = partial(self._portal.call, undo=_undo_nothing)
+        return self._noting(call, lambda: self.connection.shield(function))
 
     def run(self, text: str, parameters: Parameters, *, streams: bool = False) -> Rows:
         """Run a statement as `DatabaseConnection.run` does."""
         run = partial(self.connection.run, text, (parameters,), streams=streams)
-        if (replica := self.connection.usable_replica()) is not None:
+        if (replica := self.connection.usable_replica()) is not None and self._portal.is_settled:
             self._failed_commit, last_row = None, self.connection.last_row
             rows = replica.read_now(text, parameters, last_row)
             if rows is None and verb_of(text) in QUERIES and self._is_direct():
@@ -337,6 +341,10 @@ class ThreadLink(Link):
         if _locked(leave):
             client.portal.close() if waits else client.portal.close_later()
         self._client = None
+
+
+async def _undo_nothing(_: object) -> None:
+    """Leave a call as it has ended."""
 
 
 def _forget(client: SharedClient, user: object, abandon: Callable[[], None]) -> None:

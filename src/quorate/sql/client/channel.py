@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from quorate.engines.cluster.direct_call import resumed_call
 from quorate.engines.cluster.pool import Retry
 from quorate.errors import OutcomeUnknown, QuorateError, StatementFailed, Unavailable
+from quorate.runtime.concurrency.tasks import ended, shielded
 from quorate.sql.client.database import Database, results_of
 from quorate.sql.client.sessions import Session
 from quorate.sql.client.spooled_rows import LARGE_BYTES, spooled_results
@@ -29,12 +30,14 @@ from quorate.sql.requests import (
     Rows,
     RunStatements,
     Statement,
+    StatementsRan,
     decode_rows,
 )
 from quorate.sql.settings import PRIVATE_MARK
 from quorate.store.types import ReadConsistency
 
 STOP_RETRY_SECONDS: Final = 0.5
+LINGER_SECONDS: Final = 5.0
 ABORT: Final = 4
 """SQLITE_ABORT"""
 COPY: Final = Statement("SELECT quorate_temporary()")
@@ -52,6 +55,8 @@ class Channel:
         self.wait = wait
         self.spools = False
         """Whether large results have `SpooledRows`."""
+        self.lingers = False
+        """Whether a cancelled write waits until the node has stopped or committed it."""
         self.has_temporary = False
         """Whether all statements need the private connection."""
         self.is_copy_old = False
@@ -280,7 +285,8 @@ class Channel:
                     request.database, make, retry=Retry.READ, patient=True
                 )
             else:
-                answer = await self.sender.send(make, patient=True, in_doubt=request.is_retry)
+                sending = self.sender.send(make, patient=True, in_doubt=request.is_retry)
+                answer = await (self._lingering(sending) if self.lingers else sending)
             if self.spools and len(answer.results) > LARGE_BYTES:
                 return self._noted(spooled_results(answer.results))
             return self._noted([result.content for result in results_of(answer)])
@@ -292,6 +298,20 @@ class Channel:
             raise
         finally:
             self._committing = None
+
+    async def _lingering(self, sending: Awaitable[StatementsRan]) -> StatementsRan:
+        task = asyncio.ensure_future(sending)
+        try:
+            return await shielded(task)
+        except asyncio.CancelledError:
+            self.stop_commit()
+            timer = asyncio.get_running_loop().call_later(LINGER_SECONDS, task.cancel)
+            try:
+                await ended(task)
+            finally:
+                timer.cancel()
+                task.cancel()
+            raise
 
     def _noted(self, results: list[Rows]) -> list[Rows]:
         for rows in results:

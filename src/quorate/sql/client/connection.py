@@ -154,7 +154,12 @@ class DatabaseConnection:
         Stopping it would lose the transaction. The next call waits for it; `roll_back` stops it,
         unless it is a commit.
         """
-        return await self._calls.shield(call)
+        calls = self._calls
+        return await (calls.shield_to_commit if self._channel.lingers else calls.shield)(call)
+
+    def linger(self) -> None:
+        """Let a cancelled call end only once its commit has, so that no later read misses that."""
+        self._channel.lingers = True
 
     async def settle(self, *, stops: bool) -> None:
         """Wait for the calls that went on without their callers. A rollback `stops` them."""

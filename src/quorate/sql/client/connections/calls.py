@@ -60,6 +60,15 @@ class Calls:
             task.add_done_callback(self._forget_shielded)
             raise
 
+    async def shield_to_commit(self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+        """Do the same, but after a cancellation wait for a commit that is under way."""
+        try:
+            return await self.shield(call)
+        except asyncio.CancelledError:
+            if self._state.is_committing:
+                await self.settle(stops=False)
+            raise
+
     async def settle(self, *, stops: bool) -> None:
         """Wait for the calls that went on without their callers. A rollback `stops` them."""
         if stops:
