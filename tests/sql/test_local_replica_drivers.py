@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sqlite3
 import subprocess
 import sys
 import threading
@@ -213,6 +214,21 @@ def test_a_forked_child_leaves_the_file_alone_and_the_exit_deletes_it(
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
     subprocess.run([sys.executable, "-c", FORKING, url], check=True, env=environment)
     assert not list(tmp_path.iterdir())
+
+
+def test_a_query_that_is_interrupted_on_the_replica_is_not_sent_to_the_nodes(
+    url: str, local: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with connect(url) as connection:
+        warm(lambda: connection.execute(READ), local)
+        with read_scope():
+            connection.execute(READ)
+            monkeypatch.setattr(
+                follower.LocalReplica, "read_now", lambda *_: connection.interrupt()
+            )
+            monkeypatch.setattr(follower.LocalReplica, "read_blocking", lambda *_: None)
+            with pytest.raises(sqlite3.OperationalError, match="interrupted"):
+                connection.execute(READ)
 
 
 FORKING_BESIDE_A_QUERY = """

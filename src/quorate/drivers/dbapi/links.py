@@ -15,14 +15,14 @@ from quorate.client.direct import call_directly, may_call_directly
 from quorate.client.event_stream import TIMEOUT_SECONDS
 from quorate.client.portal import Portal
 from quorate.drivers.dbapi.urls import DatabaseUrl
-from quorate.errors import QuorateError
+from quorate.errors import QuorateError, StatementFailed
 from quorate.platforms.forks import free_in_child
 from quorate.platforms.processes import after_fork
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.client.connection import DatabaseConnection, Isolation
 from quorate.sql.client.direct_calls import SqlCall
 from quorate.sql.client.syntax import QUERIES, verb_of
-from quorate.sql.requests import Parameters, Rows
+from quorate.sql.requests import INTERRUPT, Parameters, Rows
 from quorate.store.credentials import Credentials
 from quorate.store.port import Store
 
@@ -153,6 +153,7 @@ class ThreadLink(Link):
     ) -> None:
         self._user = object()
         self._client: SharedClient | None = None
+        self._is_stopped: bool = False
         self._failed_commit: QuorateError | None = None
         """Why the last call has failed, if it was a commit whose caller has not seen that."""
         made_with = resolve_url(url.store), credentials, tls_for(url, tls), client_timeout(timeout)
@@ -190,22 +191,26 @@ class ThreadLink(Link):
         As with a file, the exception of a signal handler leaves the transaction open.
         """
         self._failed_commit = None
+        return self._noting(self._call_on_loop, function)
+
+    def _call_on_loop(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         # With something to undo, the thread's next call waits however long a commit takes.
-        call: Callable[[Callable[[], Coroutine[Any, Any, Result]]], Result]
-        call = partial(self._portal.call, undo=_undo_nothing)
-        return self._noting(call, lambda: self.connection.shield(function))
+        return self._portal.call(lambda: self.connection.shield(function), _undo_nothing)
 
     def run(self, text: str, parameters: Parameters, *, streams: bool = False) -> Rows:
         """Run a statement as `DatabaseConnection.run` does."""
         run = partial(self.connection.run, text, (parameters,), streams=streams)
         if (replica := self.connection.usable_replica()) is not None and self._portal.is_settled:
             self._failed_commit, last_row = None, self.connection.last_row
+            self._is_stopped = False
             rows = replica.read_now(text, parameters, last_row)
             if rows is None and verb_of(text) in QUERIES and self._is_direct():
                 whole = partial(self.call, run)
                 rows = replica.read_blocking(text, parameters, last_row, self._portal.run, whole)
             if rows is not None:
                 return rows
+            if self._is_stopped:  # the query was too slow for the replica, and the loop had no call
+                raise StatementFailed("interrupted", INTERRUPT)
         if self._is_direct():
             on_loop = partial(self.connection.shield, run)
             if call := self.connection.direct.plan(text, parameters, on_loop):
@@ -226,6 +231,11 @@ class ThreadLink(Link):
             self._call_directly(call)
         else:
             self.call(begin)
+
+    def interrupt(self) -> None:
+        """Stop the call of another thread."""
+        self._is_stopped = True
+        super().interrupt()
 
     def _is_direct(self) -> bool:
         return may_call_directly(self._portal, self.connection.database.timeout)
