@@ -152,7 +152,7 @@ def a_write_and_another_connection(
     level: str | None, world: World, interrupt: Interruption
 ) -> None:
     insert, count = "INSERT INTO t VALUES (1)", "SELECT count(*) FROM t"
-    with world.connect(isolation_level=level) as one, world.connect() as other:
+    with world.connect(isolation_level=level) as one, world.connect(timeout=77) as other:
         if level is None:
             interrupt(lambda: one.execute(insert))
         else:

@@ -240,11 +240,6 @@ class Portal:
         """Whether the loop can run while the caller waits. For a finalizer it often can't."""
         return not (self.is_own_thread or self._is_exiting)
 
-    @property
-    def is_settled(self) -> bool:
-        """Whether all interrupted calls have ended."""
-        return not self._left
-
     def allows_direct_calls(self, timeout: float) -> bool:
         """Return whether this thread may send a request by itself.
 

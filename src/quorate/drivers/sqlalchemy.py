@@ -28,6 +28,7 @@ from quorate.drivers.dbapi.errors import translated
 from quorate.drivers.dbapi.links import Link, ThreadLink, client_timeout
 from quorate.drivers.dbapi.urls import DatabaseUrl, parse_url
 from quorate.errors import Unauthenticated
+from quorate.runtime.concurrency.tasks import ended
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.sql.client.channel import TemporaryLostError
 from quorate.sql.client.connection import DatabaseConnection
@@ -253,15 +254,27 @@ class AwaitingLink(ThreadLink):
         if not self._portal.is_open:
             return super().call(function)  # which says why
 
+        tasks: list[asyncio.Task[Any]] = []
+
         async def there() -> Result:
             task = asyncio.current_task()
             assert task is not None
+            tasks.append(task)
             # If the caller was cancelled meanwhile, asyncio would log the error as a lost one.
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
             return await function()
 
         async def here() -> Result:
-            return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(there(), self._loop))
+            future = asyncio.run_coroutine_threadsafe(there(), self._loop)
+            try:
+                return await asyncio.wrap_future(future)
+            except asyncio.CancelledError:
+                self._hold_up_others(wait)
+                raise
+
+        async def wait() -> None:
+            for task in tasks:
+                await ended(task)
 
         return await_only(here())
 
@@ -272,8 +285,12 @@ class AwaitingLink(ThreadLink):
         """Roll the transaction back, without blocking the caller's event loop."""
         self.call(self.connection.roll_back)
 
-    # The others of `ThreadLink` would block that loop too.
-    commit = Link.commit
+    def commit(self) -> None:
+        """Commit the transaction, if there is one. That goes on if the caller is cancelled."""
+        if self.connection.needs_end:
+            self.call(partial(self.connection.shield, self.connection.commit))
+
+    # That of `ThreadLink` would block that loop too.
     begin_again = Link.begin_again
 
     def settle(self, *, stops: bool = False) -> None:

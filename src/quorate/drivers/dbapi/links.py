@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import threading
 import weakref
@@ -19,6 +20,7 @@ from quorate.errors import QuorateError, StatementFailed
 from quorate.platforms.forks import free_in_child
 from quorate.platforms.processes import after_fork
 from quorate.runtime.transport.tls import TlsConfig
+from quorate.sql.client.abandoned_calls import ABANDONED, AbandonedCall
 from quorate.sql.client.connection import DatabaseConnection, Isolation
 from quorate.sql.client.direct_calls import SqlCall
 from quorate.sql.client.syntax import QUERIES, verb_of
@@ -200,7 +202,7 @@ class ThreadLink(Link):
     def run(self, text: str, parameters: Parameters, *, streams: bool = False) -> Rows:
         """Run a statement as `DatabaseConnection.run` does."""
         run = partial(self.connection.run, text, (parameters,), streams=streams)
-        if (replica := self.connection.usable_replica()) is not None and self._portal.is_settled:
+        if (replica := self.connection.usable_replica()) is not None:
             self._failed_commit, last_row = None, self.connection.last_row
             self._is_stopped = False
             rows = replica.read_now(text, parameters, last_row)
@@ -293,7 +295,24 @@ class ThreadLink(Link):
             raise
         except BaseException:
             self.interrupted = threading.get_ident()
+            self._hold_up_others(partial(asyncio.sleep, 0))  # it begins after the interrupted call
             raise
+
+    def _hold_up_others(self, wait: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        """Let the database's other connections wait for an abandoned call, as long as `wait`."""
+        database, portal = self.connection.database, weakref.ref(self._portal)
+        sender = database._sender  # noqa: SLF001  only its identity
+        call = AbandonedCall(database.name, sender, lambda: getattr(portal(), "is_open", False))
+
+        async def end() -> None:
+            try:
+                await wait()
+            finally:
+                ABANDONED.remove(call)
+
+        if self._portal.is_open:
+            ABANDONED.append(call)
+            self._portal.finish_later(end)
 
     def settle(self, *, stops: bool = False) -> None:
         """Wait for the end of an interrupted call. A rollback `stops` a statement."""

@@ -37,7 +37,6 @@ from quorate.sql.settings import PRIVATE_MARK
 from quorate.store.types import ReadConsistency
 
 STOP_RETRY_SECONDS: Final = 0.5
-LINGER_SECONDS: Final = 5.0
 ABORT: Final = 4
 """SQLITE_ABORT"""
 COPY: Final = Statement("SELECT quorate_temporary()")
@@ -305,11 +304,9 @@ class Channel:
             return await shielded(task)
         except asyncio.CancelledError:
             self.stop_commit()
-            timer = asyncio.get_running_loop().call_later(LINGER_SECONDS, task.cancel)
             try:
                 await ended(task)
             finally:
-                timer.cancel()
                 task.cancel()
             raise
 

@@ -29,6 +29,7 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.runtime.ports import Randomness
+from quorate.sql.client.abandoned_calls import ABANDONED, has_abandoned, wait_for_abandoned
 from quorate.sql.client.router import BEFORE_RECALL, SqlRouter
 from quorate.sql.client.sessions import SESSION_SECONDS, Session, sessions_of
 from quorate.sql.client.syntax import QUERIES, verb_of
@@ -72,7 +73,7 @@ class Sender:
         The line has a session of its own, since only the loop can take numbers of the others.
         """
         sessions, current = self._sessions, self._sessions.current
-        if current is None or time.monotonic() > sessions.ends_at:
+        if current is None or time.monotonic() > sessions.ends_at or has_abandoned(self._database):
             return None
         if (line := self.router.take_line(self._database)) is None:
             return None
@@ -87,6 +88,8 @@ class Sender:
         if (resumed := resumed_call()) is not None:
             sent = resumed.request
             return Session(sent.session, sent.birth - 1, sent.acked_upto)
+        if ABANDONED:
+            await wait_for_abandoned(self._database, self, until)
         sessions, now = self._sessions, asyncio.get_running_loop().time()
         if sessions.current is None or now > sessions.ends_at:
             # Callers get the lock in the order of their deadlines, so none waits past its own.

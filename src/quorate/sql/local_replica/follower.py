@@ -20,6 +20,7 @@ from quorate.runtime.concurrency.backoff import backoff
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.runtime.interpreter.process_bound import OwningProcess
 from quorate.runtime.ports import Background, Clock
+from quorate.sql.client.abandoned_calls import has_abandoned
 from quorate.sql.client.router import ClusterRouter
 from quorate.sql.client.streams import read_parts
 from quorate.sql.local_replica.scopes import CURRENT, is_in_scope, next_moment
@@ -92,7 +93,7 @@ class LocalReplica:
                 return on_loop() if self._is_copy_due() else None
             if file.failure:
                 return on_loop()
-            if not file.is_local(text):
+            if not file.is_local(text) or has_abandoned(self._name):
                 return None
             asked = self._asking(file)
             if (tail := self._router.ask_log_directly(self._name, file.position)) is None:
@@ -112,6 +113,8 @@ class LocalReplica:
         Raises as `SqlRouter.ask`.
         """
         if not is_in_scope() or resumed_call() is not None:  # that one is with a node already
+            return None
+        if has_abandoned(self._name):
             return None
         if self._file is not None and self._file.failure:
             self._discard(self._file.failure)
@@ -136,7 +139,7 @@ class LocalReplica:
     def _confirmed_file(self) -> ReplicaFile | None:
         """Return the file if it is new enough for the current scope."""
         scope, confirmation = CURRENT.get(), self._confirmation
-        if scope is None or confirmation is None or not scope.is_open:
+        if scope is None or confirmation is None or not scope.is_open or has_abandoned(self._name):
             return None
         file, moment, observation, time_ns = confirmation
         if moment < scope.began or observation is not self._observations.last:
