@@ -285,7 +285,7 @@ class Channel:
                 )
             else:
                 sending = self.sender.send(make, patient=True, in_doubt=request.is_retry)
-                answer = await (self._lingering(sending) if self.lingers else sending)
+                answer = await (self._lingering(request, sending) if self.lingers else sending)
             if self.spools and len(answer.results) > LARGE_BYTES:
                 return self._noted(spooled_results(answer.results))
             return self._noted([result.content for result in results_of(answer)])
@@ -298,7 +298,9 @@ class Channel:
         finally:
             self._committing = None
 
-    async def _lingering(self, sending: Awaitable[StatementsRan]) -> StatementsRan:
+    async def _lingering(
+        self, request: RunStatements, sending: Awaitable[StatementsRan]
+    ) -> StatementsRan:
         task = asyncio.ensure_future(sending)
         try:
             return await shielded(task)
@@ -308,6 +310,9 @@ class Channel:
                 await ended(task)
             finally:
                 task.cancel()
+            error = None if task.cancelled() else task.exception()
+            if isinstance(error, OutcomeUnknown) and isinstance(error.__cause__, StatementFailed):
+                await self.sender.fence(request)  # the node has only stopped the last copy
             raise
 
     def _noted(self, results: list[Rows]) -> list[Rows]:

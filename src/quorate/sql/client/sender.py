@@ -14,6 +14,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, TypeAlias
 
 from msgspec.structs import replace
@@ -139,6 +140,11 @@ class Sender:
         if in_doubt and not answer.has_receipt and _may_take_effect(sent[0]):
             return await self._settle(sent[0], until) or answer
         return answer
+
+    async def fence(self, write: Numbered) -> None:
+        """Try to make sure that no copy of a write runs from now on. Raises nothing."""
+        with suppress(OutcomeUnknown):
+            await self._settle(write, 0.0)
 
     async def _ask_current_group(
         self,
