@@ -25,7 +25,7 @@ def test_the_tutorial(url: str, code: str, monkeypatch) -> None:
 @on("memory", "cluster")
 @pytest.mark.parametrize(
     ("page", "words"),
-    [("sql-drivers", "quorate.sql.connect("), ("streams", "def notify")],
+    [("sql-drivers", "connection.row_factory"), ("streams", "def notify")],
     ids=["dbapi", "topics"],
 )
 def test_a_guide(url: str, page: str, words: str, monkeypatch) -> None:

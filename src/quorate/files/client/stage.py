@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -740,21 +739,14 @@ class Stage:
             self._read.update(self._recent.of(keys))
             self.may_be_old, self.is_first_try = bool(self._read), True
         missing = [key for key in keys if key not in self._read]
-        if len(missing) == 1:  # it needs no task
-            with suppress(PermissionDenied):
-                self._learn(missing[0], await self._store.get(missing[0]))
-            return
         found = await asyncio.gather(*map(self._store.get, missing), return_exceptions=True)
         for key, version in zip(missing, found, strict=True):
             if isinstance(version, PermissionDenied):
                 continue  # the key was a guess: its directory may be another team's by now
             if isinstance(version, BaseException):
                 raise version
-            self._learn(key, version)
-
-    def _learn(self, key: bytes, version: KeyValue | None) -> None:
-        self._read[key] = version
-        self._recent.learn(key, version)
+            self._read[key] = version
+            self._recent.learn(key, version)
 
     async def _look(self, key: bytes) -> Found | None:
         """Return what is at a key. The commit demands that it stays so."""
