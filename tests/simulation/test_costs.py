@@ -129,7 +129,7 @@ COSTS: dict[Operation, Cost] = {
     sql_query: Cost(0.0, 4.0, 106, 0.1, 7),
     small_file: Cost(5.0, 10.8, 2_060, 3.0, 32),
     file_of_100_kb: Cost(8.1, 10.8, 302_000, 9.0, 32),
-    file_read: Cost(0.0, 6.0, 100_000, 1.0, 12),
+    file_read: Cost(0.0, 6.0, 100_000, 1.0, 15),
     send_message: Cost(2.0, 4.0, 479, 0.0, 12),
     transaction: Cost(2.0, 4.0, 464, 0.0, 16),
 }
