@@ -109,8 +109,13 @@ def test_an_access_key_is_a_token_until_it_is_deleted(node: LocalNode) -> None:
             assert (await socket.receive_json())["type"] == "response_ok"
             user_command(node, "delete-key", key["access_key"])
             await socket.send_json(request | {"request": execute("SELECT 1") | {"stream_id": 1}})
-            assert (await socket.receive_json())["error"]["code"] == "UNAUTHORIZED"
-            assert (await socket.receive()).data == aiohttp.WSCloseCode.POLICY_VIOLATION
+            answer = await socket.receive()
+            # The node also looks at waiting connections once a second, and may have come first.
+            if answer.type is aiohttp.WSMsgType.TEXT:
+                assert answer.json()["error"]["code"] == "UNAUTHORIZED"
+                answer = await socket.receive()
+            assert answer.data == aiohttp.WSCloseCode.POLICY_VIOLATION
+            assert "its access key was deleted" in answer.extra
 
     asyncio.run(run())
     assert stream.run("SELECT 1") == REFUSED
