@@ -9,13 +9,14 @@ from contextlib import contextmanager
 
 import psycopg
 import pytest
+from tests.waiting import until
 
 import quorate
 from quorate.engines.postgresql import schema
 from quorate.engines.postgresql.requests import ReadPage, RenewLease, encode
 from quorate.store import Content, Delete, Put, Range
 
-from .postgresql_servers import schema_of, sql
+from .postgresql_servers import schema_of, sql, url_of
 
 pytestmark = [pytest.mark.peer, pytest.mark.system]
 
@@ -23,6 +24,7 @@ BUFFERS = (
     "SELECT sum(pg_stat_get_xact_blocks_fetched(oid)) FROM pg_class "
     "WHERE relnamespace = current_schema()::regnamespace"
 )
+MARKED_PAGES = "SELECT relallvisible, relpages FROM pg_class WHERE oid = 'keys'::regclass"
 AS_AN_EARLIER_RELEASE_LEFT_IT = """
     DROP TABLE empty_ranges CASCADE;
     CREATE OR REPLACE VIEW state AS
@@ -109,15 +111,22 @@ def test_reads_that_skip_deleted_keys_miss_none(postgresql_url: str) -> None:
     assert len(sql(postgresql_url, "SELECT FROM empty_ranges")) > 2
 
 
-def test_a_count_needs_only_the_index(postgresql_url: str) -> None:
-    with quorate.Client(postgresql_url) as client:
+def test_a_count_needs_only_the_index(started) -> None:
+    # On the shared server, another test's open transaction keeps VACUUM from marking the pages.
+    url = url_of(started())
+
+    def vacuum_marks_all_pages() -> bool:
+        with psycopg.connect(url, autocommit=True) as connection:
+            connection.execute(f"VACUUM {schema_of(url)}.keys")
+        [(marked, pages)] = sql(url, MARKED_PAGES)
+        return marked == pages > 100
+
+    with quorate.Client(url) as client:
         for first in range(0, 5000, 1000):
             numbers = range(first, first + 1000)
             client.kv.commit(then=[Put(b"k/%06d" % each, b"v" * 500) for each in numbers])
-        with psycopg.connect(postgresql_url.partition("?")[0], autocommit=True) as connection:
-            connection.execute(f"VACUUM {schema_of(postgresql_url)}.keys")
-        count = read_of(Range(b"k/", b"k0", content=Content.COUNT))
-        assert buffers_of(postgresql_url, count) < 100
+        until(vacuum_marks_all_pages)
+        assert buffers_of(url, read_of(Range(b"k/", b"k0", content=Content.COUNT))) < 100
 
 
 def test_the_upgrade_keeps_the_era_and_the_locks_of_a_running_client(postgresql_url: str) -> None:
