@@ -12,6 +12,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -25,7 +26,10 @@ WITH_SLEEP: Final = _RAW if _BOOT is None else _BOOT
 
 def with_sleep_ns() -> int:
     """Return a time that never goes back, and that goes on while the machine sleeps."""
-    return _read(WITH_SLEEP)
+    # As `_read`, without a call: each request and each look at a lease comes here.
+    if sys.platform == "win32" or WITH_SLEEP is None:
+        return time.perf_counter_ns()
+    return time.clock_gettime_ns(WITH_SLEEP)
 
 
 def steady_ns() -> int:

@@ -35,18 +35,14 @@ from quorate.recipes.body_canceller import BodyCanceller
 from quorate.recipes.callers import Caller, asking_task, calling_task, knows_callers
 from quorate.recipes.changes import deadline, in_time
 from quorate.recipes.context import ClaimContext
-from quorate.recipes.held_lock import HeldLock, Tenure, Ticket, tenure_of
+from quorate.recipes.held_lock import HeldLock, Tenure, Ticket, created_at, tenure_of
 from quorate.recipes.holders import Block, Holders
 from quorate.recipes.leases import Hold, SharedLease
 from quorate.runtime.interpreter.with_blocks import WithBlock, begin_block, own_exit
 from quorate.store.arguments import checked, checked_method
-from quorate.store.compare import create_revision
 from quorate.store.optional import counts_key_by_key, read_page
 from quorate.store.types import (
     Commit,
-    Compare,
-    CompareOperator,
-    CompareTarget,
     Content,
     Get,
     KeyValue,
@@ -233,12 +229,14 @@ class Claim(abc.ABC):
     async def __aenter__(self) -> HeldLock:
         block = Block()
         block.pair_with(begin_block(self))
-        # By `acquire`, which a subclass or a test may replace.
-        self._entering[caller := asking_task()] = block
-        try:
-            held = await self.acquire()
-        finally:
-            self._entering.pop(caller, None)
+        if getattr(self.acquire, "__func__", None) is _ACQUIRE:
+            held = await self._acquire_in(block)
+        else:  # a subclass or a test has replaced it
+            self._entering[caller := asking_task()] = block
+            try:
+                held = await self.acquire()
+            finally:
+                self._entering.pop(caller, None)
         if block.held is not None:
             block.canceller = BodyCanceller(held, inspect.currentframe())
         return held
@@ -269,6 +267,10 @@ class Claim(abc.ABC):
                 return await function(*arguments, **named)
 
         return cast("Function", call)
+
+    @checked_method
+    async def _acquire_in(self, block: Block) -> HeldLock:
+        return await self._acquire_for(calling_task(), None, block)
 
     async def _acquire_for(
         self, caller: Caller, seconds: float | None, block: Block | None = None
@@ -464,11 +466,9 @@ class Claim(abc.ABC):
     async def _queue_and_look(self, put: Put) -> Queued | None:
         """Create the key, and read the queue only if it is not empty."""
         # This fails at the first key, however many there are.
-        empty = Compare(
-            self._start, CompareTarget.CREATE_REVISION, CompareOperator.EQUAL, 0, self._end
-        )
+        empty = created_at(self._start, 0, self._end)
         # The key may exist already, from an attempt whose outcome was unknown.
-        join = Commit((create_revision(put.key) == 0,), (put,))
+        join = Commit((created_at(put.key, 0),), (put,))
         page = Range(self._start, self._end, FIRST_PAGE, content=self._content)
         look = (Get(put.key),) if counts_key_by_key(self._store) else (Get(put.key), page)
         result = await self._store.commit(when=[empty], then=[put], otherwise=[join, *look])
@@ -481,11 +481,14 @@ class Claim(abc.ABC):
 
     async def _queue_first(self, put: Put) -> Queued | None:
         """Create the key. The queue must then be read in another step."""
-        result = await self._store.commit(when=[create_revision(put.key) == 0], then=[put])
+        result = await self._store.commit(when=[created_at(put.key, 0)], then=[put])
         if result.succeeded:
             return Queued(result.revision, result.revision)
         own = await self._store.get(put.key)
         return None if own is None else Queued(own.create_revision, result.revision)
+
+
+_ACQUIRE: Final = Claim.acquire
 
 
 def claimant_of(item: KeyValue) -> Claimant:

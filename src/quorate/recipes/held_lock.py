@@ -11,7 +11,7 @@ import logging
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.errors import InvalidRequest, LockLost, LockNotHeld, QuorateError
 from quorate.recipes.callers import Caller, asking_task, has_ended
@@ -23,6 +23,9 @@ from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.store.optional import is_lost
 from quorate.store.port import Store
 from quorate.store.types import Compare, CompareOperator, CompareTarget, Delete
+
+_CREATE_REVISION: Final = CompareTarget.CREATE_REVISION
+_EQUAL: Final = CompareOperator.EQUAL
 
 logger: logging.Logger = logging.getLogger("quorate.client")
 
@@ -68,13 +71,17 @@ class Ticket(NamedTuple):
         return True
 
 
+def created_at(key: bytes, token: int, end: bytes | None = None) -> Compare:
+    """Return the condition that a key, or each up to `end`, has this token; 0 if it is absent."""
+    return Compare(key, _CREATE_REVISION, _EQUAL, token, end)
+
+
 async def delete_if_created_at(store: Store, key: bytes, token: int) -> None:
     """Delete a key, but not a later key of that name. With token 0, the one that exists now."""
     if not token and (found := await store.get(key)) is not None:
         token = found.create_revision
     if token:
-        same = Compare(key, CompareTarget.CREATE_REVISION, CompareOperator.EQUAL, token)
-        await store.commit(when=(same,), then=(Delete(key),))
+        await store.commit(when=(created_at(key, token),), then=(Delete(key),))
 
 
 @not_picklable

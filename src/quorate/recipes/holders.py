@@ -46,6 +46,8 @@ class Holders:
 
     def of(self, caller: Caller) -> HeldLock | None:
         """Return the caller's own hold, also if it is lost. Of several, one outside a block."""
+        if not self._holds:
+            return None
         own = (each for each in self._open() if tenure_of(each).caller == caller)
         return min(own, key=lambda each: tenure_of(each).blocks, default=None)
 
@@ -55,7 +57,7 @@ class Holders:
 
     def add(self, held: HeldLock, block: Block | None) -> None:
         """Keep an acquisition for as long as the lock object exists. Its `block` will end it."""
-        self._holds = [*(each for each in self._open() if each is not held), held]
+        self._holds = [each for each in self._holds if not (each.released or each is held)] + [held]
         tenure = tenure_of(held)
         if block is not None:
             block.caller = tenure.caller

@@ -105,7 +105,7 @@ class SharedLease:
     def proven(self) -> bool:
         """Whether the lease is guaranteed to be valid now."""
         is_running = self._clock.monotonic() < self._trusted_until
-        return is_running and not self.lost.is_set() and not self.is_inherited
+        return is_running and self._forks == forks.count and not self.lost.is_set()
 
     @property
     def is_inherited(self) -> bool:
@@ -127,6 +127,12 @@ class HoldState(enum.Enum):
     RELEASED_AFTER_LOSS = "released after its loss"
 
 
+# On Python 3.11, getting a member from its enum takes as long as a call.
+_HELD: Final = HoldState.HELD
+_RELEASED: Final = HoldState.RELEASED
+_OVER: Final = (HoldState.RELEASED, HoldState.RELEASED_AFTER_LOSS)
+
+
 @not_picklable
 class Hold:
     """A key by which this client holds something, such as a lock.
@@ -145,7 +151,7 @@ class Hold:
         self.on_end: Callable[[], None] | None = None
         """One more listener."""
         self._key = key
-        self._state = HoldState.HELD
+        self._state = _HELD
         self._over: asyncio.Event | None = None
         lease.holds[key] = self
 
@@ -171,12 +177,13 @@ class Hold:
     @property
     def lost(self) -> bool:
         """Whether it may have been lost. After a release, whether that was so before it."""
-        return self.state in (HoldState.LOST, HoldState.RELEASED_AFTER_LOSS)
+        state = self._state
+        return not self.lease.proven if state is _HELD else state is not _RELEASED
 
     @property
     def released(self) -> bool:
         """Whether it was released."""
-        return self._state in (HoldState.RELEASED, HoldState.RELEASED_AFTER_LOSS)
+        return self._state in _OVER
 
     @property
     def key(self) -> bytes:
@@ -200,7 +207,7 @@ class Hold:
 
     def release(self) -> None:
         """Note that the client gives it back."""
-        self._state = HoldState.RELEASED_AFTER_LOSS if self.lost else HoldState.RELEASED
+        self._state = HoldState.RELEASED_AFTER_LOSS if self.lost else _RELEASED
         self.abandoned = None
         if self.lease.holds.get(self._key) is self:
             del self.lease.holds[self._key]
