@@ -326,6 +326,7 @@ class Galera(Peer):
 
     async def close(self) -> None:
         self._pool.terminate()
+        await self._pool.wait_closed()
         for process in self._processes:
             process.kill()
             process.wait()
