@@ -20,15 +20,16 @@ settings.configure(
         }
     },
 )
-django.setup()  # the imports below need the settings
+django.setup()
 
-from django.core.management import call_command  # noqa: E402
-from django.db import transaction  # noqa: E402
-from django.test.utils import setup_test_environment, teardown_test_environment  # noqa: E402
-from django.utils import timezone  # noqa: E402
+# ruff: noqa: E402  these imports need the settings
+from django.core.management import call_command
+from django.db import transaction
+from django.test.utils import setup_test_environment, teardown_test_environment
+from django.utils import timezone
 
-from quorate.drivers.django_tasks import Backend, api, task  # noqa: E402
-from quorate.tasks import Retry  # noqa: E402
+from quorate.drivers.django_tasks import Backend, api, task
+from quorate.tasks import Retry
 
 call_command("migrate", verbosity=0)
 ran: list[object] = []
