@@ -14,6 +14,8 @@ from typing import Final
 
 import msgspec
 
+from benchmarks import warm_up
+
 OURS: Final = "quorate"
 Samples = dict[str, dict[str, list[float]]]
 """Peer → metric → one value per round."""
@@ -89,7 +91,7 @@ def row(metric: Metric, samples: Samples) -> Row:
         ratio = statistics.median(over / under if under else 1.0 for over, under in pairs)
     goal, reached = "", None
     if metric.floor is not None:
-        goal = f"≥ {metric.floor:.2g}×" if metric.floor < 1 else f"≥ {metric.floor:g}×"  # noqa: RUF001
+        goal = f"≥ {metric.floor:.2g}×" if metric.floor < 1 else f"≥ {metric.floor:g}×"  # noqa: RUF001  a times sign
         reached = None if ratio is None else ratio >= metric.floor
     elif metric.limit is not None:
         goal = f"{'≥' if metric.higher else '≤'} {metric.limit:g}"
@@ -128,12 +130,22 @@ def new_parser(module: str, description: str | None) -> argparse.ArgumentParser:
     return parser
 
 
+def with_warning(shown: Table) -> Table:
+    """Return a table whose method names those of its systems that have not become warm."""
+    warnings = (
+        f" The warm-up of `{name}` reached its time limit, so it may be faster than it is here."
+        for name in shown.peers
+        if name in warm_up.UNFINISHED
+    )
+    return msgspec.structs.replace(shown, method=shown.method + "".join(warnings))
+
+
 def publish(tables: Sequence[Table], output: Path | None) -> int:
     """Print tables, and write them to `output`. Return 1 if Quorate has no number in a row."""
     for each in tables:
         print(f"\n{each.title}\n\n{markdown(each)}", flush=True)
     if output is not None:
-        output.write_bytes(msgspec.json.encode(tables))
+        output.write_bytes(msgspec.json.encode([with_warning(each) for each in tables]))
     empty = [
         f"{each.title}: {found.label}"
         for each in tables

@@ -36,6 +36,8 @@ METHOD: Final = (
     "Each system is warmed until its rate has stopped rising, and the others are idle during its "
     "turns."
 )
+UNFINISHED: Final[list[str]] = []
+"""The systems whose warm-up has reached `SECONDS_MAX`. Their tables say so."""
 
 
 class Window(NamedTuple):
@@ -128,8 +130,10 @@ class _Progress:
         if not is_over(self._windows):
             return False
         first, last = self._windows[0], self._windows[-1]
+        if not (is_warm := has_plateau(self._windows)):
+            UNFINISHED.append(self._name)
         print(
-            f"{self._name} is {'warm' if has_plateau(self._windows) else 'NOT YET warm'} after "
+            f"{self._name} is {'warm' if is_warm else 'NOT YET warm'} after "
             f"{sum(each.seconds for each in self._windows):.0f} s, at {last.rate / first.rate:.2f} "
             f"times its first rate, with {last.compiling:.2f} cores compiling",
             flush=True,

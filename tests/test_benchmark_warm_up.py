@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import itertools
+import json
 import math
 import os
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import pytest
-from benchmarks import tail
+from benchmarks import report, tail, warm_up
 from benchmarks.warm_up import SECONDS_MAX, WINDOW_SECONDS, Window, is_over
 
 Curve = Callable[[float], float]
@@ -64,6 +66,26 @@ def test_a_flat_rate_is_no_plateau_while_java_compiles(seed: int) -> None:
 def test_a_warm_up_that_finds_no_plateau_ends_anyway() -> None:
     assert seconds_to_warm(lambda at: at) == SECONDS_MAX
     assert seconds_to_warm(lambda _: 1000, lambda _: 1.0) == SECONDS_MAX
+
+
+def test_a_published_table_names_the_system_that_did_not_become_warm(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = itertools.count(0, WINDOW_SECONDS)
+    monkeypatch.delenv(warm_up.QUICK, raising=False)
+    monkeypatch.setattr(warm_up, "UNFINISHED", [])
+    monkeypatch.setattr(warm_up, "until_idle_blocking", lambda: None)
+    monkeypatch.setattr(warm_up, "_compiler_seconds", dict)
+    monkeypatch.setattr(warm_up, "time", SimpleNamespace(monotonic=now.__next__))
+    rising = itertools.count(1)
+    warm_up.run_blocking("java", lambda: [next(rising)])
+    warm_up.run_blocking("go", lambda: [1000])
+
+    report.publish([report.Table("Puts", "Method.", ["go", "java"], [])], tmp_path / "tables")
+
+    (table,) = json.loads((tmp_path / "tables").read_text())
+    assert "The warm-up of `java` reached its time limit" in table["method"]
+    assert "`go`" not in table["method"]
 
 
 class Tables:
