@@ -27,9 +27,9 @@ WITH_SLEEP: Final = _RAW if _BOOT is None else _BOOT
 def with_sleep_ns() -> int:
     """Return a time that never goes back, and that goes on while the machine sleeps."""
     # As `_read`, without a call: each request and each look at a lease comes here.
-    if sys.platform == "win32" or WITH_SLEEP is None:
-        return time.perf_counter_ns()
-    return time.clock_gettime_ns(WITH_SLEEP)
+    if sys.platform != "win32" and WITH_SLEEP is not None:
+        return time.clock_gettime_ns(WITH_SLEEP)
+    return time.perf_counter_ns()
 
 
 def steady_ns() -> int:
