@@ -157,6 +157,9 @@ WRITTEN: Final = {
     "idle timeout of a read transaction, while others write": [private.SILENCE_SECONDS],
     "temporary tables that survive a failover": [temporary.TEMPORARY_BYTES_COPIED],
     "size of a local replica": [follower.BYTES_MAX],
+    "copies for local replicas that a node sends at a time, each from a temporary file": [
+        streams.REPLICA_COPIES_MAX
+    ],
     "query on a local replica": [reader.STEPS_MAX, reader.CPU_SECONDS_MAX, reader.RESULT_BYTES_MAX],
     "writes that a local replica applies before a query": [file.BRIEF_ENTRIES, file.BRIEF_BYTES],
     "writes that a local replica can catch up with": [log_tail.ENTRY_BYTES_MAX],

@@ -49,6 +49,9 @@ SILENCE_SECONDS: Final = 300.0
 """How long a client may keep a part before it asks for the next one."""
 STREAMS_MAX: Final = 256
 """How many streams of one database a node serves at a time."""
+REPLICA_COPIES_MAX: Final = 2
+"""How many of them make or send a copy for a local replica. Each needs the database's size on the
+node's disk, and all workers of a program ask at once. The others wait."""
 PART_ROWS: Final = 2_000
 PART_BYTES: Final = 256 * 1024
 """A part ends after so many rows, or after the row with which it has so many bytes."""
@@ -233,6 +236,9 @@ class Stream:
         self._answered_at = self._loop.time()
         self._is_file = False
         """Whether it sends a copy of the file, which needs nothing of SQLite's log."""
+        self.is_queued = False
+        """Whether it only shows life, until `admit`."""
+        self.on_close: Callable[[], None] | None = None
 
     @property
     def is_open(self) -> bool:
@@ -248,9 +254,14 @@ class Stream:
         self._set_timer(seconds, self._show_life)
         if self._part is not None:
             self._answer(self._part)
-        elif not self._works:
-            self._works = True
-            self._thread.start(self._made, next, self._parts)
+        else:
+            self._make_part()
+
+    def admit(self) -> None:
+        """Let a queued stream begin."""
+        self.is_queued = False
+        if self._waiting is not None and self._part is None:
+            self._make_part()
 
     def end_if_silent(self, seconds: float) -> None:
         """End the stream if its client has not asked for a part for so long."""
@@ -279,6 +290,13 @@ class Stream:
             reply(Failed(request, reason))
         # The thread may still be busy for a moment, and nobody should wait for it.
         self._thread.start(lambda *_: self._thread.close(), self._parts.close)
+        if self.on_close is not None:
+            self.on_close()
+
+    def _make_part(self) -> None:
+        if not (self._works or self.is_queued):
+            self._works = True
+            self._thread.start(self._made, next, self._parts)
 
     def _made(self, part: Part | None, error: BaseException | None) -> None:
         self._works = False
@@ -333,6 +351,8 @@ class Streams:
         self._new_thread = new_thread
         self._streams: dict[object, Stream] = {}
         """The stream of each client."""
+        self._copies: list[Stream] = []
+        """The open ones for local replicas, the oldest first."""
         self._files = 0
         self._closed = False
 
@@ -366,6 +386,10 @@ class Streams:
             write = partial(copy_to, self._path)
             parts = read_file(write, copy, stop, keeps_position=request.keeps_position)
         stream = self._streams[owner] = Stream(parts, stop, self._new_thread(), on_check)
+        if request.keeps_position:
+            stream.is_queued, stream.on_close = True, self._admit_copies
+            self._copies.append(stream)
+            self._admit_copies()
         stream.read(request.id, request.seconds, reply)
 
     def read(self, request: ReadStream, reply: Reply, owner: object) -> None:
@@ -397,3 +421,8 @@ class Streams:
         self._closed = True
         for stream in self._streams.values():
             stream.close(CLOSED)
+
+    def _admit_copies(self) -> None:
+        self._copies = [each for each in self._copies if each.is_open and not self._closed]
+        for stream in self._copies[:REPLICA_COPIES_MAX]:
+            stream.admit()
