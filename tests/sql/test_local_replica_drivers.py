@@ -21,9 +21,11 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from tests.gateways.zookeeper.ensembles import Nodes
 from tests.interruptions import Interruption, TimeLimit, at_each_point
 from tests.sql.local_reads import count_local_reads
+from tests.waiting import until
 
 import quorate.sql
 from quorate.client.portal import Portal
+from quorate.drivers.dbapi import links
 from quorate.sql import read_scope
 from quorate.sql.asgi import ReadScopeMiddleware
 from quorate.sql.client.router import ClusterRouter
@@ -53,6 +55,14 @@ def url(store: str) -> str:
             ["CREATE TABLE t(id INTEGER PRIMARY KEY, x)", "INSERT INTO t VALUES (1, 0), (2, 0)"]
         )
     return f"{store}/{name}"
+
+
+@pytest.fixture(autouse=True)
+def no_client_is_left(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr(links, "KEEP_SECONDS", 0.05)
+    before = set(links._clients)
+    yield
+    until(lambda: set(links._clients) <= before)
 
 
 @pytest.fixture
@@ -268,6 +278,28 @@ def test_a_fork_waits_for_a_query_or_else_its_child_has_no_replica(
 ) -> None:
     output = subprocess.check_output([sys.executable, "-c", FORKING_BESIDE_A_QUERY, url, query])
     assert int(output) == is_refused
+
+
+def test_a_connection_for_each_request_keeps_the_replica(
+    url: str, local: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(links, "KEEP_SECONDS", 3600)
+    before = set(links._clients)
+    engine = sqlalchemy.create_engine(f"{url}?local_replica=true", poolclass=sqlalchemy.NullPool)
+
+    def reads_locally() -> bool:
+        local.clear()
+        with read_scope(), engine.connect() as connection:
+            assert connection.exec_driver_sql(READ).scalar() == 0
+        return bool(local)
+
+    until(reads_locally)
+    assert all(reads_locally() for _ in range(10))
+
+    (client,) = (links._clients[key] for key in set(links._clients) - before)
+    monkeypatch.setattr(links, "KEEP_SECONDS", 0.05)
+    client.portal.post(client._close_if_unused)  # as if the hour were over
+    until(lambda: not client.portal.is_open)
 
 
 def test_sqlalchemy_reads_locally_until_its_transaction_writes(url: str, local: list[str]) -> None:

@@ -31,6 +31,9 @@ from quorate.store.port import Store
 Result = TypeVar("Result")
 Work = TypeVar("Work")
 
+KEEP_SECONDS = 300.0
+"""How long a client with a local replica stays open at least, after its last connection."""
+
 
 class Link(Protocol):
     """Runs the async code of a connection."""
@@ -106,6 +109,7 @@ class SharedClient:
     def __init__(self, store: str) -> None:
         self.users: set[object] = set()
         """One item for each open connection. A collector removes it without the lock."""
+        self._was_used = False
         self.portal = Portal(shares_data=store.startswith("memory:") and store != "memory:")
 
     def start(
@@ -116,7 +120,36 @@ class SharedClient:
             lambda: AsyncClient(store, tls=tls, credentials=credentials, timeout=timeout)
         )
 
+    def keep(self) -> None:
+        """Outlive the connections, or each request that opens its own would copy the database.
 
+        Call it under the lock, as `leave`.
+        """
+        self._was_used = True
+        if _KEEPER not in self.users:
+            self.users.add(_KEEPER)
+            self.portal.post(self._close_if_unused)
+
+    def leave(self, user: object) -> bool:
+        """Return whether that was the last user. The caller then closes the portal."""
+        self.users.discard(user)
+        is_last = not self.users
+        for key in [key for key, known in _clients.items() if is_last and known is self]:
+            del _clients[key]
+        return is_last
+
+    def _close_if_unused(self) -> None:
+        def is_over() -> bool:
+            was_used, self._was_used = self._was_used, len(self.users) > 1
+            return not (was_used or self._was_used) and self.leave(_KEEPER)
+
+        if _locked(is_over):
+            self.portal.close_later()
+        else:
+            asyncio.get_running_loop().call_later(KEEP_SECONDS, self._close_if_unused)
+
+
+_KEEPER: Final = object()
 _clients: Final[weakref.WeakValueDictionary[Any, SharedClient]] = weakref.WeakValueDictionary()
 """The clients by what they were made with, and the process."""
 _lock: Final = threading.Lock()
@@ -168,6 +201,8 @@ class ThreadLink(Link):
                 client.start(*made_with)
                 _clients[key] = client
             client.users.add(self._user)
+            if local_replica and made_with[0].startswith("quorate:"):
+                client.keep()
             return client
 
         try:
@@ -334,7 +369,7 @@ class ThreadLink(Link):
         self._portal.post(function)
 
     def close(self) -> None:
-        """Give up the connection. The last one closes the client."""
+        """Give up the connection. The last one closes the client, unless that is kept."""
         if self._client is None:
             return
         if not self.can_wait() or threading.get_ident() in _locking:
@@ -359,15 +394,7 @@ class ThreadLink(Link):
         client = self._client
         if client is None:
             return
-
-        def leave() -> bool:
-            client.users.discard(self._user)
-            is_last = not client.users
-            for key in [key for key, known in _clients.items() if is_last and known is client]:
-                del _clients[key]
-            return is_last
-
-        if _locked(leave):
+        if _locked(partial(client.leave, self._user)):
             client.portal.close() if waits else client.portal.close_later()
         self._client = None
 
