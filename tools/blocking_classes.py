@@ -408,7 +408,7 @@ def _body(method: Function, owner: str, decorators: set[str], returns: str) -> I
     work += goes_on
     kind = re.split(r"\W", returns)[0]
     if (owner, called) == ("SyncDatabase", "execute"):
-        yield "        if (found := self._read_locally(sql, parameters)) is not None:"
+        yield "        if (found := self._read_locally(sql, parameters, consistency)) is not None:"
         yield "            return found"
     if kind in LOADED_WHEN_USED and HOMES[kind] != HOMES[owner]:
         made = target if "property" in decorators else f"self._portal.{run}({work})"

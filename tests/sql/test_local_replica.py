@@ -7,7 +7,7 @@ import errno
 import tempfile
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from itertools import count
+from itertools import combinations, count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -18,15 +18,16 @@ import pytest
 from tests.conformance.cluster import ROOT, Cluster, until
 from tests.sql.local_reads import count_local_reads
 
-from quorate import Access, AsyncClient, Credentials, Permission
+from quorate import Access, AsyncClient, Credentials, Permission, ReadConsistency
 from quorate.client import async_client
-from quorate.errors import InvalidRequest, PermissionDenied, StatementFailed
+from quorate.errors import InvalidRequest, PermissionDenied, StatementFailed, Unavailable
 from quorate.hosting.groups.replica import GroupLog
 from quorate.runtime.concurrency.observations import OF_PROCESS
 from quorate.sql import read_scope
 from quorate.sql.client.connection import DatabaseConnection
 from quorate.sql.client.database import Database
 from quorate.sql.client.router import ClusterRouter
+from quorate.sql.client.streams import read_parts
 from quorate.sql.local_replica import reader
 from quorate.sql.local_replica.directory import LOCK, PREFIX
 from quorate.sql.local_replica.file import ReplicaFile
@@ -171,6 +172,47 @@ def test_a_node_that_is_cut_off_confirms_no_replica(shop: Shop) -> None:
         shop.cluster.world.network.links.block(leader.name, behind.name)
         await shop.write(1)
         assert (await shop.read())[0] == 1
+
+    shop.run(test)
+
+
+def test_without_a_majority_a_stale_read_works_and_another_keeps_its_timeout(shop: Shop) -> None:
+    async def test() -> None:
+        for one, other in combinations(shop.cluster.nodes, 2):
+            shop.cluster.world.network.links.block(one.name, other.name)
+            shop.cluster.world.network.links.block(other.name, one.name)
+        await asyncio.sleep(30)  # virtual time, as below
+        now = asyncio.get_running_loop().time
+        with read_scope():
+            stale = await shop.database.execute(READ, consistency=ReadConsistency.STALE)
+            assert stale.scalar() == 0
+            for shop.database.timeout in (1, 100):
+                began = now()
+                with pytest.raises(Unavailable):
+                    await shop.database.execute(READ)
+                assert now() - began == pytest.approx(shop.database.timeout, abs=0.5)
+
+    shop.run(test)
+
+
+def test_a_node_sends_only_two_copies_at_a_time_and_the_others_wait(shop: Shop) -> None:
+    async def test() -> None:
+        await shop.other.execute("INSERT INTO t VALUES (2, zeroblob(3000000))")  # several parts
+        router, current = shop.database._router, ReadConsistency.LINEARIZABLE
+        copies = [read_parts(router, "shop", None, current, keeps_position=True) for _ in range(5)]
+        begun = [asyncio.ensure_future(anext(each)) for each in copies]
+        for sent in range(2, 6):
+            await asyncio.sleep(30)  # virtual time, and more than the client's timeout
+            assert sum(each.done() for each in begun) == sent
+            done = [copy for copy, first in zip(copies, begun, strict=True) if first.done()]
+            reading = next(each for each in done if each.ag_frame is not None)
+            if sent % 2:
+                assert [part async for part in reading][-1].ends
+            else:
+                await reading.aclose()
+        assert all(each.result().size > 3_000_000 for each in begun)
+        for each in copies:
+            await each.aclose()
 
     shop.run(test)
 

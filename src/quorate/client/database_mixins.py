@@ -48,13 +48,15 @@ class DatabaseBody(DirectCalls[Database], Generic[TransactionT]):
     def timeout(self, seconds: float) -> None:
         self._wrapped.timeout = self._timeout = seconds
 
-    def _read_locally(self, sql: str, parameters: Given) -> Result | None:
+    def _read_locally(
+        self, sql: str, parameters: Given, consistency: ReadConsistency
+    ) -> Result | None:
         """Return the result of a query in a read scope, or None if the nodes have to run it."""
-        replica, portal = self._wrapped._replica, self._portal  # noqa: SLF001  its own twin
+        replica, portal = self._wrapped._replica_for(consistency), self._portal  # noqa: SLF001  its own twin
         if replica is None or not is_in_scope() or may_write(sql):
             return None
         text, values = plain(sql), storable(parameters)
-        on_loop = partial(portal.call, partial(replica.read, text, values))
+        on_loop = partial(portal.call, partial(replica.read, text, values, seconds=self.timeout))
         if may_call_directly(portal, self._wrapped.timeout):
             rows = replica.read_blocking(text, values, 0, portal.run, on_loop)
         else:  # the query has to wait for the thread's interrupted write

@@ -79,7 +79,7 @@ class SyncDatabase(DatabaseBody[SyncTransaction], Blocking[Database]):
         If `sql` has several queries, you get the rows of the last one; `batch` returns each result.
         Queries directly before it with the same columns add their rows, with a FutureWarning.
         """
-        if (found := self._read_locally(sql, parameters)) is not None:
+        if (found := self._read_locally(sql, parameters, consistency)) is not None:
             return found
         return self._call(
             lambda wrapped: wrapped.execute(sql, parameters, consistency=consistency),

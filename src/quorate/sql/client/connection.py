@@ -199,7 +199,9 @@ class DatabaseConnection:
         assert self._replica is not None
         if len(parameters) != 1 or verb_of(text) not in QUERIES or not self._may_read_locally():
             return None
-        return await self._replica.read(text, parameters[0], self.last_row, patient=True)
+        return await self._replica.read(
+            text, parameters[0], self.last_row, seconds=self.database.timeout, patient=True
+        )
 
     def _may_read_locally(self) -> bool:
         """Return whether a query would see the latest state, and nothing of this connection."""

@@ -149,8 +149,9 @@ class Database:
         Queries directly before it with the same columns add their rows, with a FutureWarning.
         """
         statement = Statement(plain(sql), (storable(parameters),))
-        if self._replica is not None and verb_of(statement.text) in QUERIES:
-            rows = await self._replica.read(statement.text, statement.parameters[0])
+        replica = self._replica_for(consistency)
+        if replica is not None and verb_of(statement.text) in QUERIES:
+            rows = await replica.read(statement.text, statement.parameters[0], seconds=self.timeout)
             if rows is not None:
                 return Result(rows)
         return (await self._run((statement,), consistency))[0]
@@ -553,6 +554,12 @@ class Database:
     def _statement_seconds(self) -> float:
         """How long a statement may run, so that the node can say in time that it has stopped it."""
         return self.timeout - min(self.timeout / 5, ANSWER_SECONDS)
+
+    def _replica_for(self, consistency: ReadConsistency) -> LocalReplica | None:
+        """A stale read must work without a leader, which the replica would have to ask."""
+        if self._replica is None or consistency == ReadConsistency.STALE:
+            return None
+        return self._replica
 
     def _deadline(self) -> float:
         return asyncio.get_running_loop().time() + self.timeout

@@ -222,14 +222,14 @@ class ClusterRouter(SqlRouter):
         return answer
 
     async def ask_log(
-        self, database: str, known: LogPosition, *, patient: bool = False
+        self, database: str, known: LogPosition, *, until: float = 0.0, patient: bool = False
     ) -> LogTail | None:
         """Return what follows a position in the log, as of now. Raises the errors of `ask`.
 
         Return None if the database does not exist, or its node or its format is an earlier one.
         """
         make = partial(self._log_request, database, known)
-        answer = await self._pool.call(self._routes[database], make, patient=patient)
+        answer = await self._pool.call(self._routes[database], make, until=until, patient=patient)
         assert isinstance(answer, StatementsRan)
         return answer.tail
 

@@ -106,11 +106,17 @@ class LocalReplica:
         return file.query(text, parameters, last_row)
 
     async def read(
-        self, text: str, parameters: Parameters, last_row: int = 0, *, patient: bool = False
+        self,
+        text: str,
+        parameters: Parameters,
+        last_row: int = 0,
+        *,
+        seconds: float,
+        patient: bool = False,
     ) -> Rows | None:
         """Return the result of a query, or None if the nodes have to run it.
 
-        Raises as `SqlRouter.ask`.
+        It waits for `seconds` at most, and raises as `SqlRouter.ask`.
         """
         if not is_in_scope() or resumed_call() is not None:  # that one is with a node already
             return None
@@ -122,9 +128,11 @@ class LocalReplica:
             self._copy_if_due()
             return None
         if self._confirmed_file() is not file and file.is_local(text):
-            asked = self._asking(file)
+            asked, until = self._asking(file), asyncio.get_running_loop().time() + seconds
             try:
-                tail = await self._router.ask_log(self._name, file.position, patient=patient)
+                tail = await self._router.ask_log(
+                    self._name, file.position, until=until, patient=patient
+                )
             except (PermissionDenied, Unauthenticated):
                 self._discard()
                 raise
