@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import sqlite3
 import subprocess
@@ -57,12 +58,17 @@ def url(store: str) -> str:
     return f"{store}/{name}"
 
 
+def shared_clients() -> set[links.SharedClient]:
+    gc.collect()  # an interruption may have left a connection open
+    return links._locked(lambda: set(links._clients.values()))
+
+
 @pytest.fixture(autouse=True)
 def no_client_is_left(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(links, "KEEP_SECONDS", 0.05)
-    before = set(links._clients)
+    before = shared_clients()
     yield
-    until(lambda: set(links._clients) <= before)
+    until(lambda: shared_clients() <= before)
 
 
 @pytest.fixture
@@ -284,7 +290,7 @@ def test_a_connection_for_each_request_keeps_the_replica(
     url: str, local: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(links, "KEEP_SECONDS", 3600)
-    before = set(links._clients)
+    before = shared_clients()
     engine = sqlalchemy.create_engine(f"{url}?local_replica=true", poolclass=sqlalchemy.NullPool)
 
     def reads_locally() -> bool:
@@ -296,7 +302,7 @@ def test_a_connection_for_each_request_keeps_the_replica(
     until(reads_locally)
     assert all(reads_locally() for _ in range(10))
 
-    (client,) = (links._clients[key] for key in set(links._clients) - before)
+    (client,) = shared_clients() - before
     monkeypatch.setattr(links, "KEEP_SECONDS", 0.05)
     client.portal.post(client._close_if_unused)  # as if the hour were over
     until(lambda: not client.portal.is_open)
