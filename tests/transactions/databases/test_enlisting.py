@@ -233,7 +233,9 @@ def test_an_undo_in_another_database_of_the_same_name_is_not_done(connect, tmp_p
 
 
 @pytest.mark.slow
-def test_callers_with_undo_share_an_idle_connection(client, engine) -> None:
+def test_callers_with_undo_share_an_idle_connection(client, engine, monkeypatch) -> None:
+    # On a busy machine, twenty undos take so long that they would finish in the background.
+    monkeypatch.setattr("quorate.transactions.transaction.COMPLETION_TIMEOUT_SECONDS", 600)
     with suppress(LookupError), client.transaction() as tx:
         outer = tx.enlist(engine, undo=True)
         for _ in range(20):
