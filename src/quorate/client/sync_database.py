@@ -78,6 +78,7 @@ class SyncDatabase(DatabaseBody[SyncTransaction], Blocking[Database]):
 
         If `sql` has several queries, you get the rows of the last one; `batch` returns each result.
         Queries directly before it with the same columns add their rows, with a FutureWarning.
+        Raises InvalidRequest for a parameter of a type that SQLite lacks.
         """
         if (found := self._read_locally(sql, parameters, consistency)) is not None:
             return found
@@ -172,19 +173,21 @@ class SyncDatabase(DatabaseBody[SyncTransaction], Blocking[Database]):
 
         The file may be in use. `on_progress` is called with the rows sent so far and the total. The
         database must be empty unless you pass `replace`, in which case it may even be in use or
-        unavailable. Raises InvalidRequest if it is not empty, or if the file can't be loaded. After
-        any error but OutcomeUnknown, the database is unchanged.
+        unavailable. A second load of the database cancels the first. Raises InvalidRequest if it is
+        not empty, or if the file is corrupt or needs a collation, index function or virtual table
+        that the nodes lack, and Unavailable like `drop`. After any error but OutcomeUnknown, the
+        database is unchanged.
         """
         return self._portal.call(
             lambda: self._wrapped.load(path, on_progress=on_progress, replace=replace)
         )
 
     def check(self) -> list[CopyCheck]:
-        """Compare the content of all replicas with the leader's, and check their files.
+        """Compare the content of all replicas, and check their files.
 
-        Others can keep writing. A replica that differs is replaced, and its old content is kept as
-        a file. Raises InvalidRequest if the database does not exist or a node runs an older
-        release.
+        Others can keep writing. A replica that differs from the majority is replaced, and its old
+        content is kept as a file. Raises InvalidRequest if the database does not exist or a node
+        runs an older release.
         """
         return self._portal.call(self._wrapped.check)
 
@@ -207,10 +210,13 @@ class SyncDatabase(DatabaseBody[SyncTransaction], Blocking[Database]):
         """Iterate over the row changes of one table or all tables, in order and exactly once.
 
         Without `since`, it starts with the changes after the first call. Pass the `position` of a
-        change to resume after it. Raises Compacted if the nodes no longer have the changes since
-        then, in which case you must read the tables again. A loop ends after `timeout` seconds
-        without a change, and the next loop resumes where it stopped. Changes that are committed
-        together are reported as their net effect.
+        change to resume after it. A loop ends after `timeout` seconds without a change, and the
+        next loop resumes where it stopped. Changes that are committed together are reported as
+        their net effect.
+
+        Raises Compacted, after which you must read the tables again, if the nodes no longer have
+        the changes, the table is dropped, renamed or altered, the database is replaced or dropped,
+        a transaction changes more than 30 MiB, or a row has invalid Unicode.
         """
         return follow(self._portal, self._wrapped.watch(table, since=since, timeout=timeout))
 

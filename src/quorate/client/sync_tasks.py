@@ -163,7 +163,9 @@ class SyncTasks(TasksBody, Blocking[Tasks]):
         """Let this client find and run the tasks that start in a database's transactions.
 
         `database` is a SQLAlchemy engine, a Django database alias, a URL, or one of the client's
-        databases. A store in PostgreSQL needs no such call for its own database.
+        databases. A store in PostgreSQL needs no such call for its own database. The client can
+        count, inspect and cancel the tasks there, but does not list them. A task in any other
+        outbox raises TaskMissing until a worker has moved it; `result` waits ten seconds for that.
         """
         self._portal.run(lambda: self._wrapped.add_outbox(database))
 
@@ -177,9 +179,10 @@ class SyncTasks(TasksBody, Blocking[Tasks]):
         """Run the tasks and schedules of some queues in this process, until cancelled.
 
         By default it serves `default` and the queues of all imported tasks. Blocking tasks run in
-        threads, which a timeout can't end: `quorate worker` uses child processes. When it is
-        cancelled, or after `timeout` seconds, running tasks get `grace` seconds to finish. It logs
-        to `quorate.worker`. Raises InvalidRequest.
+        threads, which a timeout can't end: `quorate worker` uses child processes. Such a thread
+        keeps its slot, and its task from other workers, until it returns or the client closes.
+        When the worker is cancelled, or after `timeout` seconds, running tasks get `grace` seconds
+        to finish. It logs to `quorate.worker`. Raises InvalidRequest.
         """
         self._portal.call(
             lambda: self._wrapped.work(

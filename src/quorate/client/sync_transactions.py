@@ -63,8 +63,13 @@ class SyncDistributedTransaction(DistributedTransactionBody, Blocking[Distribute
         limits each attempt of all three. Without `retry`, a function is tried once, and a service
         for one to two minutes.
 
+        If you catch the action's error, its undo runs before the next step with the same action or
+        undo, or else after the commit. The undo and `client.close()` wait for the thread of a
+        blocking action that has timed out, but not for threads that an async one has started. The
+        retry of an undo, a confirmation or a message waits five seconds for such a thread.
+
         Raises InvalidRequest, before the action runs, for functions and arguments that another
-        process could not use.
+        process could not use. If the result can't be stored, the step fails and is undone.
         """
         return self._portal.call(
             lambda: self._wrapped.run(
@@ -82,8 +87,9 @@ class SyncDistributedTransaction(DistributedTransactionBody, Blocking[Distribute
     def consume(self, messages: Message[Any] | Sequence[Message[Any]]) -> None:
         """Mark a message, or a list from `batches()`, as consumed, atomically with the commit.
 
-        If the transaction is undone, the messages are delivered again. If the consumer has lost
-        their partition to another consumer, leaving the block raises TransactionConflict.
+        Pass the last one that you got; lists are much faster. If the transaction is undone, the
+        messages are delivered again. You get TransactionConflict if the consumer has lost their
+        partition, or if the transaction for an earlier message did not commit.
         """
         self._portal.run(lambda: self._wrapped.consume(messages))
 

@@ -122,7 +122,7 @@ class Rows(msgspec.Struct, array_like=True, frozen=True):
 
 
 class PrivateConnectionId(msgspec.Struct, array_like=True, frozen=True):
-    """Names a client's own connection of SQLite on the leader. See `server/private.py`."""
+    """Names a client's own connection of SQLite on the leader. See `statements/private`."""
 
     number: int
     opens: bool = False

@@ -236,8 +236,13 @@ class DistributedTransaction:
         limits each attempt of all three. Without `retry`, a function is tried once, and a service
         for one to two minutes.
 
+        If you catch the action's error, its undo runs before the next step with the same action or
+        undo, or else after the commit. The undo and `client.close()` wait for the thread of a
+        blocking action that has timed out, but not for threads that an async one has started. The
+        retry of an undo, a confirmation or a message waits five seconds for such a thread.
+
         Raises InvalidRequest, before the action runs, for functions and arguments that another
-        process could not use.
+        process could not use. If the result can't be stored, the step fails and is undone.
         """
         self._check_open()
         check_timeout(timeout)
@@ -456,7 +461,8 @@ class DistributedTransaction:
 
         The block does not wait for delivery. Delivery is retried like an undo, so a function or
         service may get a message twice, with the same key. Messages with the same `order` are sent
-        one after the other, in commit order. `timeout` (seconds) limits each attempt of a call.
+        one after the other, in commit order, and also wait for an earlier one's thread that has
+        timed out. `timeout` (seconds) limits each attempt of a call.
 
         A topic gets its value exactly once, with `key` and `headers`.
         """
@@ -485,7 +491,8 @@ class DistributedTransaction:
     ) -> str:
         """Start a background task atomically with the commit, and return the task's id.
 
-        Raises InvalidRequest for arguments that can't be stored.
+        This program's clock may decide its order among the tasks of the same priority. Raises
+        InvalidRequest for arguments that can't be stored.
         """
         self._check_open()
         self._effects.cancel_rolled_back()
@@ -514,8 +521,9 @@ class DistributedTransaction:
     def consume(self, messages: Message[Any] | Sequence[Message[Any]]) -> None:
         """Mark a message, or a list from `batches()`, as consumed, atomically with the commit.
 
-        If the transaction is undone, the messages are delivered again. If the consumer has lost
-        their partition to another consumer, leaving the block raises TransactionConflict.
+        Pass the last one that you got; lists are much faster. If the transaction is undone, the
+        messages are delivered again. You get TransactionConflict if the consumer has lost their
+        partition, or if the transaction for an earlier message did not commit.
         """
         self._check_open()
         self._consumed.add(messages)

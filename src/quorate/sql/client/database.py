@@ -147,6 +147,7 @@ class Database:
 
         If `sql` has several queries, you get the rows of the last one; `batch` returns each result.
         Queries directly before it with the same columns add their rows, with a FutureWarning.
+        Raises InvalidRequest for a parameter of a type that SQLite lacks.
         """
         statement = Statement(plain(sql), (storable(parameters),))
         replica = self._replica_for(consistency)
@@ -311,8 +312,10 @@ class Database:
 
         The file may be in use. `on_progress` is called with the rows sent so far and the total. The
         database must be empty unless you pass `replace`, in which case it may even be in use or
-        unavailable. Raises InvalidRequest if it is not empty, or if the file can't be loaded. After
-        any error but OutcomeUnknown, the database is unchanged.
+        unavailable. A second load of the database cancels the first. Raises InvalidRequest if it is
+        not empty, or if the file is corrupt or needs a collation, index function or virtual table
+        that the nodes lack, and Unavailable like `drop`. After any error but OutcomeUnknown, the
+        database is unchanged.
         """
         report = plain_function(on_progress or _ignore_progress, "load(): on_progress")
         check_name(self.name)
@@ -359,11 +362,11 @@ class Database:
             await router.close()
 
     async def check(self) -> list[CopyCheck]:
-        """Compare the content of all replicas with the leader's, and check their files.
+        """Compare the content of all replicas, and check their files.
 
-        Others can keep writing. A replica that differs is replaced, and its old content is kept as
-        a file. Raises InvalidRequest if the database does not exist or a node runs an older
-        release.
+        Others can keep writing. A replica that differs from the majority is replaced, and its old
+        content is kept as a file. Raises InvalidRequest if the database does not exist or a node
+        runs an older release.
         """
         check_name(self.name)
         return await check_copies(self._router, self.name)
@@ -408,10 +411,13 @@ class Database:
         """Iterate over the row changes of one table or all tables, in order and exactly once.
 
         Without `since`, it starts with the changes after the first call. Pass the `position` of a
-        change to resume after it. Raises Compacted if the nodes no longer have the changes since
-        then, in which case you must read the tables again. A loop ends after `timeout` seconds
-        without a change, and the next loop resumes where it stopped. Changes that are committed
-        together are reported as their net effect.
+        change to resume after it. A loop ends after `timeout` seconds without a change, and the
+        next loop resumes where it stopped. Changes that are committed together are reported as
+        their net effect.
+
+        Raises Compacted, after which you must read the tables again, if the nodes no longer have
+        the changes, the table is dropped, renamed or altered, the database is replaced or dropped,
+        a transaction changes more than 30 MiB, or a row has invalid Unicode.
         """
         return Changes(self.change_pages(table, since=since), timeout, self._router.is_moving)
 
