@@ -60,9 +60,10 @@ types-macos: $(VENV)/.quick
 
 # All source as Windows sees it, without what is refused there: nodes, the mount, the sort, and
 # commands that run under a lock.
-NOT_ON_WINDOWS := cli/dev cli/local_cluster cli/node_signals cli/ownership cli/systemd doctor/disk \
-	gateways/etcd/server node/start_errors runtime/real/lmdb_table drivers/mount/ platforms/fuse \
-	sorting/files/ sorting/workers/ cli/run_command platforms/supervisor
+NOT_ON_WINDOWS := cli/cluster/dev cli/cluster/node_signals cli/cluster/systemd cli/ownership \
+	local_cluster doctor/disk gateways/etcd/server node/start_errors runtime/real/lmdb_table \
+	drivers/mount/ platforms/fuse sorting/files/ sorting/workers/ cli/coordinate/run_command \
+	platforms/supervisor
 types-windows: $(VENV)/.quick
 	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/windows --follow-imports silent \
 	$(NOT_ON_WINDOWS:%=--exclude ^src/quorate/%) src

@@ -17,7 +17,7 @@ from typing import Final
 
 import quorate
 from benchmarks import report
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 MIB: Final = 1 << 20
 FILES: Final = 4

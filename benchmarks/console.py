@@ -22,7 +22,7 @@ import uvloop
 
 from benchmarks import report
 from quorate import AsyncClient
-from quorate.cli.local_cluster import LocalCluster, LocalNode
+from quorate.local_cluster import LocalCluster, LocalNode
 
 PAGES: Final = 100
 KEYS: Final = 10_000

@@ -16,7 +16,7 @@ import uvloop
 
 from benchmarks import report
 from quorate import AsyncClient
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 KEYS: Final = 1_000_000
 IN_FLIGHT: Final = 2_000

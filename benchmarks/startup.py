@@ -17,7 +17,7 @@ from typing import Final
 
 from benchmarks import report
 from quorate import Client
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 GOAL: Final = 0.15
 """How many seconds of CPU time a start may take."""

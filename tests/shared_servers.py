@@ -36,7 +36,7 @@ from tests.transactions.databases.servers import (
 )
 from tests.waiting import has_ended, until
 
-from quorate.cli.local_cluster import START_SECONDS, LocalCluster
+from quorate.local_cluster import START_SECONDS, LocalCluster
 
 Started = tuple[str, list[subprocess.Popen[bytes]]]
 """The URL for clients, and the processes behind it."""

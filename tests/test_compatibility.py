@@ -52,7 +52,7 @@ CHANGES = [
         "quorate.sql.django: public object was removed",
     ),
     (
-        "cli/sort.py",
+        "cli/sorting/sort.py",
         ('"--memory"', '"--ram"'),
         "quorate sort --memory: it was removed",
     ),

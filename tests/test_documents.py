@@ -21,7 +21,7 @@ from tests.gateways.etcd import patroni
 from tests.shared_servers import SharedServers
 from tests.system import ordinary_user
 
-from quorate.cli.local_cluster import LocalCluster, free_ports
+from quorate.local_cluster import LocalCluster, free_ports
 from quorate.node.config import load_config
 
 FIRST_PAGES = ["README.md", "docs/tutorial.md"]

@@ -128,7 +128,7 @@ OWN_CLOCK = {
     ),
     "the data is inside this process": "engines/memory.py files/memory.py streams/memory.py",
     "only people read the time": (
-        "cli/health.py dht/client/backup.py dht/server/recovery.py doctor/certificates.py "
+        "cli/operate/health.py dht/client/backup.py dht/server/recovery.py doctor/certificates.py "
         "doctor/data.py doctor/nodes.py gateways/console/observer.py hosting/scrub.py "
         "node/members/gossip.py node/monitoring/timeline.py runtime/host/raft_group.py"
     ),

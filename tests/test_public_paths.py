@@ -1,4 +1,4 @@
-"""The drivers lie above the client, and keep their public paths below their subjects."""
+"""The drivers keep their public paths below their subjects, and moved modules their old ones."""
 
 from __future__ import annotations
 
@@ -49,6 +49,29 @@ def test_the_package_of_databases_is_a_driver_that_loads_when_it_is_used() -> No
         "assert quorate.sql.connect is quorate.sql.dbapi.connect; "
         "from quorate.sql import *; assert apilevel == '2.0'"
     )
+
+
+def test_the_commands_and_clients_of_version_0_1_import_by_their_paths() -> None:
+    listing = ["git", "ls-tree", "-r", "--name-only", "dde42f43:src"]
+    files = subprocess.check_output(listing, cwd=Path(__file__).parents[1], text=True).split()
+    modules = {
+        each.removesuffix(".py").replace("/", ".")
+        for each in files
+        if each.startswith(("quorate/cli/", "quorate/client/"))
+    }
+    assert len(modules) > 90
+    modules.remove("quorate.cli.existing_store")  # one function, of two commands
+    run("; ".join(f"import {each}" for each in sorted(modules)))
+
+
+@pytest.mark.parametrize("module", ["sort_worker", "gateway_worker"])
+def test_a_node_that_runs_during_an_upgrade_can_start_its_children(module: str) -> None:
+    old, new = (
+        subprocess.run([sys.executable, "-m", name], input=b"", capture_output=True, check=False)
+        for name in (f"quorate.cli.{module}", f"quorate.cli.cluster.{module}")
+    )
+    assert b"in main" in old.stderr
+    assert old.stderr == new.stderr
 
 
 def test_a_missing_submodule_is_reported() -> None:

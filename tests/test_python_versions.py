@@ -18,7 +18,7 @@ import msgspec
 import pytest
 
 from quorate import Client, InvalidRequest
-from quorate.cli.worker_program import load_program
+from quorate.cli.tasks.worker_program import load_program
 from quorate.ledger.records import TYPED, Part, PartKind
 from quorate.protocol.commit import PartState
 from quorate.runtime.concurrency.tasks import TaskScope

@@ -41,7 +41,7 @@ BY_HAND_MODULES: Final = (
     *("client.kv_mixins", "client.lock_mixins", "client.task_mixins"),
 )
 MODULES: Final = {
-    "client.sync_recipes": Module(
+    "client.generated.sync_recipes": Module(
         "The blocking recipes: locks, elections, queues, the service registry and others.",
         (
             *("recipes.claim", "recipes.locks", "recipes.election", "recipes.registry"),
@@ -67,7 +67,7 @@ MODULES: Final = {
             "SyncRegistry": "Registry",
         },
     ),
-    "client.sync_maps": Module(
+    "client.generated.sync_maps": Module(
         "The blocking map API.",
         ("dht.client.maps", "dht.client.merging_maps"),
         {
@@ -81,12 +81,12 @@ MODULES: Final = {
             "SyncMergingMap": "MergingMap[KeyT]",
         },
     ),
-    "client.sync_database": Module(
+    "client.generated.sync_database": Module(
         "The blocking SQL database API.",
         ("sql.client.database",),
         {"SyncTransaction": "Transaction", "SyncDatabase": "Database"},
     ),
-    "client.sync_files": Module(
+    "client.generated.sync_files": Module(
         "The blocking file API.",
         ("files.client.files", "files.client.editor", "files.client.writers"),
         {
@@ -97,7 +97,7 @@ MODULES: Final = {
             "SyncFiles": "Files",
         },
     ),
-    "client.sync_transactions": Module(
+    "client.generated.sync_transactions": Module(
         "The blocking API for transactions over services and databases.",
         ("transactions.steps.caller", "transactions.transaction", "transactions.transactions"),
         {
@@ -105,19 +105,19 @@ MODULES: Final = {
             "SyncTransactions": "Transactions",
         },
     ),
-    "client.sync_tasks": Module(
+    "client.generated.sync_tasks": Module(
         "The blocking API for background tasks.", ("tasks.tasks",), {"SyncTasks": "Tasks"}
     ),
-    "client.sync_topic": Module(
+    "client.generated.sync_topic": Module(
         "The blocking topic API.", ("streams.client.topic",), {"SyncTopic": "Topic[Value]"}
     ),
-    "client.sync_znodes": Module(
+    "client.generated.sync_znodes": Module(
         "The blocking znode API.", ("tree.client.znodes",), {"SyncZnodes": "Znodes"}
     ),
-    "client.sync_backups": Module(
+    "client.generated.sync_backups": Module(
         "The blocking backup API.", ("backup.backups",), {"SyncBackups": "Backups"}
     ),
-    "client.sync_base": Module(
+    "client.generated.sync_base": Module(
         "The base of `Client`: its key-value store, its accounts, and its methods.",
         ("store.accounts", "client.async_client", "client.kv"),
         {"KV": "AsyncKV", "SyncAccounts": "Accounts", "ClientBase": "AsyncClient"},
@@ -162,7 +162,9 @@ ASYNC_ONLY: Final = {
 HOMES: Final = {each: name for name, module in MODULES.items() for each in module.classes}
 """The module of each blocking class."""
 LOADED_WHEN_USED: Final = frozenset(
-    each for each, home in HOMES.items() if home not in ("client.sync_base", "client.sync_recipes")
+    each
+    for each, home in HOMES.items()
+    if home not in ("client.generated.sync_base", "client.generated.sync_recipes")
 )
 BY_HAND: Final = {
     *(("SyncClaim", each) for each in ("held", "locked", "acquire", "try_acquire", "release")),
@@ -412,8 +414,8 @@ def _body(method: Function, owner: str, decorators: set[str], returns: str) -> I
         yield "            return found"
     if kind in LOADED_WHEN_USED and HOMES[kind] != HOMES[owner]:
         made = target if "property" in decorators else f"self._portal.{run}({work})"
-        module = HOMES[kind].removeprefix("client.")
-        yield f"        from quorate.client import {module}"
+        module = HOMES[kind].removeprefix("client.generated.")
+        yield f"        from quorate.client.generated import {module}"
         yield f"        return {module}.{kind}(self._portal, {made})"
     elif (owner, method.name) in DIRECT:
         yield f"        return self._call(lambda wrapped: {call.removeprefix('self._')}{goes_on})"

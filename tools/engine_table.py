@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Final
 
 from quorate import AsyncClient
-from quorate.cli.local_cluster import free_ports
 from quorate.engines.maps.capabilities import MapCapabilities
 from quorate.errors import UnsupportedByEngine
+from quorate.local_cluster import free_ports
 from quorate.store import Capabilities
 from quorate.streams.client.capabilities import TopicCapabilities
 from quorate.tasks import task

@@ -16,8 +16,8 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from quorate.cli.local_cluster import free_ports
 from quorate.client import AsyncClient
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 
 SNAPSHOT_ENTRIES = 20

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import psutil
 
-from quorate.cli.local_cluster import LocalCluster, free_ports
+from quorate.local_cluster import LocalCluster, free_ports
 
 NODES: Final = 3
 START_SECONDS: Final = 30.0

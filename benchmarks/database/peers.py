@@ -23,7 +23,7 @@ import aiomysql
 import asyncpg
 
 from quorate import AsyncClient, QuorateError
-from quorate.cli.local_cluster import LocalCluster, free_ports
+from quorate.local_cluster import LocalCluster, free_ports
 
 ACCOUNTS: Final = 1_000
 CONNECTIONS: Final = 256

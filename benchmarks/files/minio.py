@@ -20,8 +20,8 @@ from tests.files.objects.servers import KEY, SECRET, Minio
 import quorate
 from benchmarks import report, warm_up
 from benchmarks.files import s3_load
-from quorate.cli.local_cluster import LocalCluster
 from quorate.gateways.s3.access_keys import add_key
+from quorate.local_cluster import LocalCluster
 
 GOALS: Final = {"put 4 KiB": 1.5, "get 4 KiB": 1.5, "put 1 MiB": 1.0, "put 64 MiB": 1.0}
 METHOD: Final = (

@@ -19,7 +19,7 @@ from typing import Final
 import quorate
 from benchmarks import warm_up
 from benchmarks.files import s3_load
-from quorate.cli.local_cluster import LocalCluster, free_ports
+from quorate.local_cluster import LocalCluster, free_ports
 
 START_SECONDS: Final = 60.0
 BLOCK: Final = 1 << 20

@@ -29,7 +29,7 @@ from tests.engines.mongodb_servers import MongoServers
 
 from benchmarks import report, tail, warm_up
 from quorate import AsyncClient, MapWrites
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 KEYS: Final = 5_000
 VALUE: Final = bytes(range(256))

@@ -12,8 +12,8 @@ from typing import Final
 import uvloop
 
 from quorate import AsyncClient
-from quorate.cli.local_cluster import LocalCluster
 from quorate.engines.cluster import ClusterStore
+from quorate.local_cluster import LocalCluster
 
 PUT_BYTES: Final = 2_500_000
 """So much is written at once before the move."""

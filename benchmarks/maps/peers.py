@@ -21,7 +21,7 @@ from redis.exceptions import ConnectionError as NotThereYet
 
 from benchmarks.coordination.peers import Etcd
 from quorate import AsyncClient, MapConsistency, MapWrites
-from quorate.cli.local_cluster import LocalCluster, free_ports
+from quorate.local_cluster import LocalCluster, free_ports
 
 START_SECONDS: Final = 30.0
 VALUE: Final = bytes(range(256))

@@ -19,7 +19,7 @@ from typing import Final
 from tests.system.namespaces import HUB, Network, cluster_in, inside, run, unavailable
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 from quorate.sorting import Records, generate_records
 from quorate.sorting.files.cluster_files import SortedFiles
 

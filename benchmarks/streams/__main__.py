@@ -24,7 +24,7 @@ from benchmarks import report, warm_up
 from benchmarks.report import OURS, Metric
 from benchmarks.streams.peers import ByConfluent, JetStream, Peer, Quorate, Redis, eventually
 from quorate import AsyncClient
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 SIZES: Final = {"100 B": 100, "1 KiB": 1024}
 LARGE: Final = 256 * 1024

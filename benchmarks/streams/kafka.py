@@ -21,7 +21,7 @@ from tests.engines.kafka_servers import KafkaServers
 
 from benchmarks import report, warm_up
 from benchmarks.report import OURS, Metric
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 SYNCED: Final = "Kafka, synced"
 SHIPPED: Final = "Kafka as shipped"

@@ -17,7 +17,7 @@ import redis.asyncio as redis
 from nats.js.api import AckPolicy, ConsumerConfig
 
 from quorate import AsyncClient
-from quorate.cli.local_cluster import LocalCluster, free_ports
+from quorate.local_cluster import LocalCluster, free_ports
 from quorate.streams.client.topic import Topic
 
 WAVE: Final = 1_000

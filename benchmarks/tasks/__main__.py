@@ -23,7 +23,7 @@ from benchmarks.tasks import costs, workers
 from benchmarks.tasks.workers import Load
 from benchmarks.transactions.servers import PostgreSql
 from quorate import AsyncClient
-from quorate.cli.local_cluster import LocalCluster, free_ports
+from quorate.local_cluster import LocalCluster, free_ports
 from quorate.tasks.outbox.table import create_outbox_async
 
 ONE_CHILD = ("--processes=1",)

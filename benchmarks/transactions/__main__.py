@@ -19,7 +19,7 @@ from benchmarks.transactions import contestants
 from benchmarks.transactions.contestants import Work
 from benchmarks.transactions.servers import PostgreSql
 from quorate import AsyncClient
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 GOALS = {
     ("saga of three steps", 1): 5.0,

@@ -7,7 +7,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 
 PROGRAMS = sorted(Path("/usr/lib/postgresql").glob("*/bin"))
 CONNECTIONS = 300

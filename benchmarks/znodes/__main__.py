@@ -31,7 +31,7 @@ from benchmarks.znodes.clients import (
     Wire,
     create,
 )
-from quorate.cli.local_cluster import LOG, LocalCluster
+from quorate.local_cluster import LOG, LocalCluster
 
 CONTENDERS: Final = 6
 STUCK_SECONDS: Final = 120

@@ -103,18 +103,17 @@ if TYPE_CHECKING:
     from quorate.backup.backups import Backups
     from quorate.backup.manifest import BackupContent, BackupInfo
     from quorate.client.event_stream import EventStream
-    from quorate.client.lock_mixins import SyncElement, SyncHeldLock
-    from quorate.client.sync_backups import SyncBackups
-    from quorate.client.sync_base import SyncAccounts
-    from quorate.client.sync_database import SyncDatabase, SyncTransaction
-    from quorate.client.sync_files import (
+    from quorate.client.generated.sync_backups import SyncBackups
+    from quorate.client.generated.sync_base import SyncAccounts
+    from quorate.client.generated.sync_database import SyncDatabase, SyncTransaction
+    from quorate.client.generated.sync_files import (
         SyncFileEditor,
         SyncFileReader,
         SyncFiles,
         SyncFileTransaction,
         SyncFileWriter,
     )
-    from quorate.client.sync_maps import (
+    from quorate.client.generated.sync_maps import (
         SyncMap,
         SyncMergingCounter,
         SyncMergingFields,
@@ -123,8 +122,7 @@ if TYPE_CHECKING:
         SyncMergingSet,
         SyncMergingSiblings,
     )
-    from quorate.client.sync_mixins import Events
-    from quorate.client.sync_recipes import (
+    from quorate.client.generated.sync_recipes import (
         SyncBarrier,
         SyncConfig,
         SyncCounter,
@@ -141,10 +139,15 @@ if TYPE_CHECKING:
         SyncSemaphore,
         SyncSequence,
     )
-    from quorate.client.sync_tasks import SyncTasks
-    from quorate.client.sync_topic import SyncTopic
-    from quorate.client.sync_transactions import SyncDistributedTransaction, SyncTransactions
-    from quorate.client.sync_znodes import SyncZnodes
+    from quorate.client.generated.sync_tasks import SyncTasks
+    from quorate.client.generated.sync_topic import SyncTopic
+    from quorate.client.generated.sync_transactions import (
+        SyncDistributedTransaction,
+        SyncTransactions,
+    )
+    from quorate.client.generated.sync_znodes import SyncZnodes
+    from quorate.client.lock_mixins import SyncElement, SyncHeldLock
+    from quorate.client.sync_mixins import Events
     from quorate.client.task_mixins import SyncTaskHandle
     from quorate.client.topic_mixins import SyncProducer
     from quorate.dht.client.changes import ChangesMissed, MapChange
@@ -407,29 +410,31 @@ _NAMES_BY_MODULE: Final = {
     LazyModule("quorate.backup.backups"): "Backups",
     LazyModule("quorate.backup.manifest"): "BackupContent BackupInfo",
     LazyModule("quorate.client.event_stream"): "EventStream",
-    LazyModule("quorate.client.sync_backups"): "SyncBackups",
-    LazyModule("quorate.client.sync_base"): "SyncAccounts",
-    LazyModule("quorate.client.sync_database"): "SyncDatabase SyncTransaction",
+    LazyModule("quorate.client.generated.sync_backups"): "SyncBackups",
+    LazyModule("quorate.client.generated.sync_base"): "SyncAccounts",
+    LazyModule("quorate.client.generated.sync_database"): "SyncDatabase SyncTransaction",
     LazyModule(
-        "quorate.client.sync_files"
+        "quorate.client.generated.sync_files"
     ): "SyncFileEditor SyncFileReader SyncFileTransaction SyncFileWriter SyncFiles",
-    LazyModule("quorate.client.sync_maps"): (
+    LazyModule("quorate.client.generated.sync_maps"): (
         "SyncMap SyncMergingCounter SyncMergingFields SyncMergingMap SyncMergingRegister "
         "SyncMergingSet SyncMergingSiblings "
     ),
     LazyModule("quorate.client.lock_mixins"): "SyncElement SyncHeldLock",
     LazyModule("quorate.client.sync_mixins"): "Events",
-    LazyModule("quorate.client.sync_recipes"): (
+    LazyModule("quorate.client.generated.sync_recipes"): (
         "SyncBarrier SyncConfig SyncCounter SyncDoubleBarrier SyncElection SyncGroup "
         "SyncInstanceView SyncLatch SyncMembership SyncQueue SyncRateLimiter SyncRegistration "
         "SyncRegistry SyncSemaphore SyncSequence "
     ),
-    LazyModule("quorate.client.sync_tasks"): "SyncTasks",
+    LazyModule("quorate.client.generated.sync_tasks"): "SyncTasks",
     LazyModule("quorate.client.task_mixins"): "SyncTaskHandle",
     LazyModule("quorate.tasks"): "task",
-    LazyModule("quorate.client.sync_topic"): "SyncTopic",
-    LazyModule("quorate.client.sync_transactions"): "SyncDistributedTransaction SyncTransactions",
-    LazyModule("quorate.client.sync_znodes"): "SyncZnodes",
+    LazyModule("quorate.client.generated.sync_topic"): "SyncTopic",
+    LazyModule(
+        "quorate.client.generated.sync_transactions"
+    ): "SyncDistributedTransaction SyncTransactions",
+    LazyModule("quorate.client.generated.sync_znodes"): "SyncZnodes",
     LazyModule("quorate.client.topic_mixins"): "SyncProducer",
     LazyModule("quorate.dht.client.changes"): "ChangesMissed MapChange",
     LazyModule("quorate.dht.client.codecs"): "JsonCodec",

@@ -14,10 +14,10 @@ from tests.conformance.cluster import ROOT, Cluster
 from tests.conformance.kinds import KINDS
 
 from quorate import Access, AsyncClient, Credentials, Permission
-from quorate.cli.local_cluster import free_ports
 from quorate.errors import PermissionDenied, Unauthenticated
 from quorate.kv.accounts import AccountsImage
 from quorate.kv.snapshot import FrameReader
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 from quorate.protocol.raft.membership import Remove
 from quorate.store import backup_keys

@@ -12,7 +12,8 @@ import pytest
 from cryptography import x509
 from tests.runtime.transport.test_certificates import connect
 
-from quorate.cli import certs, options
+from quorate.cli import options
+from quorate.cli.access import certs
 from quorate.errors import ConfigurationError
 from quorate.runtime.transport.certificates import NODE_MARK
 from quorate.runtime.transport.tls import TlsConfig, TlsFiles, Withdrawn

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.completion import SHELLS
 from quorate.cli.main import COMMANDS
+from quorate.cli.shell.completion import SHELLS
 
 from .commands import here
 

@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate.cli import sql_import
-from quorate.cli.csv_file import CsvFile
-from quorate.cli.sql_import import import_file
-from quorate.cli.sql_output import OutputFormat
-from quorate.cli.sql_session import Session
+from quorate.cli.data.sql_output import OutputFormat
+from quorate.cli.data.sql_session import Session
+from quorate.csv_import import sql_import
+from quorate.csv_import.csv_file import CsvFile
+from quorate.csv_import.sql_import import import_file
 from quorate.errors import InvalidRequest, StatementFailed
 
 PLAIN = 'id,name,price\n1,Köln,12.5\n2,"a, ""b""\nc",1234.5\n'
@@ -249,7 +249,7 @@ def test_a_plain_file_is_read_without_the_libraries_of_sorting(tmp_path: Path) -
     (tmp_path / "in.csv").write_text("Prices\nid;price;unit\n1;2,5;kg\n")
     code = (
         "import sys; sys.modules.update(numpy=None, pyarrow=None, polars=None);"
-        "from quorate.cli.sql_import import CsvFile;"
+        "from quorate.csv_import.sql_import import CsvFile;"
         "assert CsvFile('in.csv').columns('abc', has_header=True)[1] == 1"
     )
     subprocess.run([sys.executable, "-c", code], cwd=tmp_path, check=True)

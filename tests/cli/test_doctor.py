@@ -21,8 +21,8 @@ from tests.shared_servers import SharedServers
 from tests.system.small_disks import fill, mount, mountable, unmount
 from tests.waiting import until
 
-from quorate.cli.local_cluster import LocalCluster, free_ports
 from quorate.doctor.examination import examine_cluster
+from quorate.local_cluster import LocalCluster, free_ports
 from quorate.node import Node, NodeConfig
 from quorate.platforms import machine
 from quorate.runtime.real.ports import RealClock, real_ports

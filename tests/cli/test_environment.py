@@ -13,8 +13,8 @@ from tests.engines.certificates import certificate
 from tests.waiting import until
 
 from quorate import Client
-from quorate.cli.local_cluster import LocalCluster
 from quorate.cli.main import run
+from quorate.local_cluster import LocalCluster
 
 from .commands import here
 

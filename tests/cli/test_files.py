@@ -15,8 +15,8 @@ import pytest
 from tests.shared_servers import SharedServers
 
 import quorate
-from quorate.cli.file_copies import ClusterPath, LocalPath, copy
-from quorate.client.sync_files import SyncFiles
+from quorate.client.generated.sync_files import SyncFiles
+from quorate.files.file_copies import ClusterPath, LocalPath, copy
 
 from .commands import Done, here
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from quorate.cli import health
-from quorate.cli.health import describe_health
+from quorate.cli.operate import health
+from quorate.cli.operate.health import describe_health
 
 
 def row(name: str, applied: int, **others: Any) -> dict[str, Any]:

@@ -9,7 +9,7 @@ import pytest
 from tests.shared_servers import SharedServers
 from tests.waiting import until
 
-from quorate.cli.local_cluster import LocalCluster, free_ports
+from quorate.local_cluster import LocalCluster, free_ports
 
 from .commands import here
 

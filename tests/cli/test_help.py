@@ -88,6 +88,12 @@ def test_the_overview_lists_every_command_once_under_its_purpose(
     assert sorted(name for names in listed.values() for name in names) == sorted(COMMANDS)
 
 
+def test_the_commands_of_each_heading_have_a_folder_of_their_own() -> None:
+    folders = [{module.split(".")[2] for module, _ in each.values()} for each in GROUPS.values()]
+    assert [len(each) for each in folders] == [1] * len(GROUPS)
+    assert len(set().union(*folders)) == len(GROUPS)
+
+
 def test_the_overview_loads_no_command() -> None:
     code = (
         "import sys; from quorate.cli.main import run; run(['--help']);"

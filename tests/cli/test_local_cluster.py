@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.dev import notes
-from quorate.cli.local_cluster import LocalCluster, free_ports
+from quorate.cli.cluster.dev import notes
 from quorate.errors import ConfigurationError
+from quorate.local_cluster import LocalCluster, free_ports
 
 
 def used(directory: Path, ports: str) -> Path:

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from tests.node.conversation import serving
 
-from quorate.cli.local_cluster import free_ports
 from quorate.engines.cluster import ClusterStore
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 from quorate.protocol.raft.membership import AddLearner, Member
 

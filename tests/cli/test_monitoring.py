@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.monitoring import NAMES, RECORD, write_files
+from quorate.cli.operate.monitoring import NAMES, RECORD, write_files
 
 from .commands import here
 

@@ -12,7 +12,7 @@ from tests.engines.postgresql_servers import sql
 from tests.shared_servers import SharedServers
 from tests.waiting import until
 
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 DYING = """

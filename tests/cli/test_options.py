@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.cli import serve, status
+from quorate.cli.cluster import serve
+from quorate.cli.operate import status
 from quorate.cli.options import tls_of
 from quorate.runtime.transport.tls import TlsConfig
 

@@ -7,7 +7,7 @@ import io
 import pytest
 from tests.cli.commands import here
 
-from quorate.cli.user import read_password
+from quorate.cli.access.user import read_password
 
 
 @pytest.mark.parametrize("command", ["add", "passwd"])

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import quorate
-from quorate.cli.sql_shell import _history_path, _Lines
+from quorate.cli.data.sql_shell import _history_path, _Lines
 
 from .commands import here
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli import cap
+from quorate.cli.testing import cap
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli import backup, kv
-from quorate.cli import map as map_command
+from quorate.cli.backups import backup
+from quorate.cli.data import kv
+from quorate.cli.data import map as map_command
 from quorate.cli.main import run
 
 from .commands import Done
@@ -28,7 +29,7 @@ def command(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("QUORATE_URL", "memory:")
     # The handler of `quorate sort` would stay in this process.
-    monkeypatch.setattr("quorate.cli.sort.signal.signal", lambda *_: None)
+    monkeypatch.setattr("quorate.cli.sorting.sort.signal.signal", lambda *_: None)
     for name, text in FILES.items():
         Path(name).write_text(text)
 

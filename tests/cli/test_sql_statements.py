@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import chain
 
-from quorate.cli.sql_statements import Statements
+from quorate.cli.data.sql_statements import Statements
 
 STATEMENTS = [
     "SELECT 1;",

@@ -19,9 +19,9 @@ from tests.deadlines import LONG, expire
 from tests.waiting import until
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
 from quorate.client.portal import LoopThread, Portal, iterate
 from quorate.errors import InvalidRequest, QuorateError
+from quorate.local_cluster import LocalCluster
 from quorate.recipes import leases
 
 

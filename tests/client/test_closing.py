@@ -13,7 +13,7 @@ import pytest
 from tests.shared_servers import SharedServers
 
 from quorate import AsyncClient, MapWrites, OutcomeUnknown, QuorateError
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 Call = Callable[[AsyncClient], Awaitable[Any]]
 

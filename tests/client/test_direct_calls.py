@@ -22,12 +22,12 @@ from tests.waiting import until
 
 import quorate
 import quorate.sql
-from quorate.cli.local_cluster import LocalCluster
 from quorate.cli.options import TLS_FILES
 from quorate.client import kv
 from quorate.client.portal import Portal
 from quorate.engines.cluster import direct_line
 from quorate.engines.cluster.direct_line import OpenLine
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 

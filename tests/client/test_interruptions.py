@@ -29,10 +29,10 @@ from tests.waiting import PATIENCE_SECONDS, until
 
 import quorate
 import quorate.sql
-from quorate.cli.local_cluster import LocalCluster
 from quorate.engines.cluster import direct_line
 from quorate.errors import InvalidRequest, QuorateError
 from quorate.files.requests import PIECE_BYTES
+from quorate.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.slow
 

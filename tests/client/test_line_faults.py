@@ -25,9 +25,9 @@ from tests.waiting import PATIENCE_SECONDS, until
 
 import quorate
 import quorate.sql
-from quorate.cli.local_cluster import LocalCluster
 from quorate.engines.cluster import direct_line
 from quorate.engines.cluster.direct_line import DirectLine, OpenLine
+from quorate.local_cluster import LocalCluster
 from quorate.runtime.transport.connection import encode_frame
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]

@@ -10,7 +10,7 @@ from tests.conformance.cluster import ROOT, Cluster
 
 import quorate
 from quorate import Access, Credentials, Permission
-from quorate.client.sync_znodes import SyncZnodes
+from quorate.client.generated.sync_znodes import SyncZnodes
 from quorate.errors import InvalidRequest, LimitExceeded, PermissionDenied, UnsupportedByEngine
 from quorate.tree.client import znodes as client_module
 from quorate.tree.znodes import DATA_BYTES_MAX

@@ -17,11 +17,11 @@ import trustme
 from aiohttp import web
 
 import quorate
-from quorate.cli.local_cluster import free_ports
 from quorate.discovery.aiohttp import ViewResolver
 from quorate.discovery.grpc import ROUND_ROBIN, grpc_target
 from quorate.discovery.httpx import AsyncViewTransport, ViewTransport
 from quorate.errors import InvalidRequest, NoInstance
+from quorate.local_cluster import free_ports
 from quorate.recipes import InstanceView, Registry
 
 PATIENCE = 30.0

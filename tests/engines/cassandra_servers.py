@@ -15,7 +15,7 @@ from uuid import uuid4
 
 from tests.engines.servers import Servers
 
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 from quorate.runtime.transport.tls import TlsConfig
 
 JARS: Final = Path("/usr/local/lib/cassandra")

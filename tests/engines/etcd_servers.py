@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from quorate.cli.local_cluster import free_ports
 from quorate.engines.etcd import EtcdStore
+from quorate.local_cluster import free_ports
 from quorate.runtime.transport.tls import TlsConfig
 
 from .servers import START_SECONDS, Servers

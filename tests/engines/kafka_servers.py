@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives import serialization
 from tests.engines.certificates import certificate
 from tests.engines.servers import Servers
 
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 from quorate.runtime.transport.tls import TlsConfig
 
 JARS: Final = Path("/usr/local/lib/kafka")

@@ -15,7 +15,7 @@ from pymongo import MongoClient
 from pymongo.errors import PyMongoError
 from tests.engines.servers import Servers
 
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 from quorate.runtime.transport.tls import TlsConfig
 
 PROGRAMS: Final = Path("/usr/local/lib/mongodb/8/bin")

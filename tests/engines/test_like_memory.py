@@ -23,13 +23,13 @@ from tests.examples import share_of
 from tests.waiting import PATIENCE_SECONDS
 
 from quorate import AsyncClient
-from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import (
     Compacted,
     LeaseNotFound,
     QuorateError,
     UnsupportedByEngine,
 )
+from quorate.local_cluster import LocalCluster
 from quorate.store import (
     Capabilities,
     Commit,

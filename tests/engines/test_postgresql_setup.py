@@ -19,9 +19,9 @@ from tests.transactions.databases.servers import PostgreSql
 from tests.waiting import until
 
 import quorate
-from quorate.cli.local_cluster import free_ports
 from quorate.engines.postgresql import schema
 from quorate.errors import ConfigurationError, PermissionDenied, Unauthenticated, Unavailable
+from quorate.local_cluster import free_ports
 
 from .certificates import certificate
 from .postgresql_servers import schema_of, sql, url_of

@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from quorate.cli.local_cluster import free_ports
 from quorate.engines.zookeeper import ZooKeeperStore
+from quorate.local_cluster import free_ports
 from quorate.runtime.transport.tls import TlsConfig
 
 from .servers import START_SECONDS, Servers

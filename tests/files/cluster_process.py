@@ -15,7 +15,7 @@ from pathlib import Path
 from tests.system import ordinary_user
 from tests.waiting import until
 
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 
 class ClusterProcess:

@@ -23,7 +23,7 @@ from tests.teams.teams import ROOT, Team
 from tests.waiting import until
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 PROGRAMS = ("fusermount3", "fio", "rsync", "git")
 MISSING = [name for name in PROGRAMS if shutil.which(name) is None]

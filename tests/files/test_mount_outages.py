@@ -26,9 +26,9 @@ from tests.system import ordinary_user
 from tests.waiting import until
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
 from quorate.files.client.editor import HELD_BYTES
 from quorate.files.entries import WRITERS
+from quorate.local_cluster import LocalCluster
 from quorate.store.types import prefix_end
 
 pytestmark = test_mount.pytestmark

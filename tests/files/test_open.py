@@ -14,7 +14,7 @@ from contextlib import AsyncExitStack, ExitStack
 import pytest
 
 import quorate
-from quorate.client.sync_files import SyncFiles
+from quorate.client.generated.sync_files import SyncFiles
 from quorate.errors import InvalidRequest, Unavailable
 
 

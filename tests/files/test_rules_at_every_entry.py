@@ -24,10 +24,10 @@ from tests.gateways.s3.test_objects import code_of
 from tests.gateways.s3.test_versions import keep_versions, versions_of
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
 from quorate.cli.main import run
 from quorate.files.entries import Entry, Kind, Slice, encode_entry, key_of, parse_path
 from quorate.files.retention import DAY_MS
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 NUMBERS = count()

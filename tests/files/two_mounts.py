@@ -15,7 +15,7 @@ from tests.system import ordinary_user
 from tests.teams.teams import ROOT, Team
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 TOP = "red"
 LOGIN = ("--user", f"{TOP}:{TOP}", "--timeout", "60")

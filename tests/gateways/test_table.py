@@ -10,15 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from quorate import ConfigurationError
-from quorate.cli import local_cluster
-from quorate.cli import serve as serve_command
-from quorate.cli.local_cluster import LocalCluster
+from quorate import ConfigurationError, local_cluster
+from quorate.cli.cluster import serve as serve_command
 from quorate.doctor.ports import examine_ports
 from quorate.gateways import table
 from quorate.gateways.host import GatewayHost
 from quorate.gateways.user_clients import UserClients
 from quorate.loading import LazyModule
+from quorate.local_cluster import LocalCluster
 from quorate.node import Node, NodeConfig
 
 ROW = table.Gateway("greeter", "--greeter", "Greeter", LazyModule(__name__), 9900)

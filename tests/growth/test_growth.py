@@ -15,6 +15,8 @@ import quorate
 WITHOUT_DATA = {
     *("cli", "codecs", "discovery", "doctor", "drivers", "fencing", "monitoring", "testing"),
     *(
+        "csv_import",
+        "cutover",
         "gateways/console",
         "gateways/grpc",
         "hosting",

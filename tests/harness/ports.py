@@ -16,7 +16,7 @@ from typing import Final
 
 import pytest
 
-from quorate.cli import local_cluster
+from quorate import local_cluster
 from quorate.platforms.processes import raise_open_files_limit
 from quorate.platforms.sockets import outgoing_ports
 

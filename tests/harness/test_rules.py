@@ -11,7 +11,7 @@ from tests.harness.inner_run import ROOT, run_pytest
 from tests.harness.ports import own_ports
 from tests.harness.selection import QUICK
 
-from quorate.cli.local_cluster import LAST_PORT, free_ports
+from quorate.local_cluster import LAST_PORT, free_ports
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 
@@ -158,7 +158,7 @@ def test_two_runs_never_draw_the_same_port(tmp_path: Path) -> None:
     assert free_ports(1)[0] in own
     assert min(own) > LAST_PORT
     source = f"""
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 def test_ports(): assert not set(free_ports(1_000)) & {own}
 """
     assert run(tmp_path, source)[0] == set()

@@ -17,7 +17,7 @@ from tests.seeds import seeds_of_run
 
 def test_it():
     if os.environ.get("IMPORT_MORE"):
-        import quorate.cli.sql
+        import quorate.cli.data.sql
     drawn = []
 
     @given(strategies.lists(strategies.integers() | strategies.text()))

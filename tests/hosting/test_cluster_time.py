@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from quorate import AsyncClient, MapConsistency
-from quorate.cli.local_cluster import free_ports
 from quorate.dht.keys import PLAIN, map_prefix
 from quorate.dht.requests import GetKeys, KeysFound, MapRequest
 from quorate.dht.server.hosted import Maps
 from quorate.hosting.cluster_time import ClusterTime
 from quorate.hosting.service import Caller
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 from quorate.protocol.placement import encode_key
 from quorate.protocol.raft.membership import Member, bootstrap

@@ -23,7 +23,7 @@ from tests.waiting import until
 
 import quorate
 from quorate import Access, Permission
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 from quorate.migration import Migration, Place
 
 pytestmark = [pytest.mark.peer, pytest.mark.system]

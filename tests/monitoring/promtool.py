@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 import pytest
 from tests.waiting import PATIENCE_SECONDS
 
-from quorate.cli.local_cluster import LocalNode
+from quorate.local_cluster import LocalNode
 
 FILES: Final = Path(str(files("quorate"))) / "monitoring"
 NEEDED: Final = pytest.mark.skipif(

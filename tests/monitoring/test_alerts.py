@@ -27,8 +27,8 @@ from tests.tasks.jobs import process_id
 from tests.waiting import until
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster, LocalNode, free_ports
 from quorate.hosting.damage import DamageLog
+from quorate.local_cluster import LocalCluster, LocalNode, free_ports
 from quorate.node import Node, NodeConfig
 from quorate.node.monitoring.metrics import of_damage, of_health
 from quorate.runtime.monitoring.prometheus import samples_of

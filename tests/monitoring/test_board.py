@@ -15,8 +15,8 @@ from tests.tasks.jobs import process_id
 from tests.waiting import until
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import StatementFailed
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [NEEDED, pytest.mark.system, pytest.mark.slow]
 ROOT = Path(__file__).parents[2]

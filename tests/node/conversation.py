@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from quorate.cli.local_cluster import free_ports
 from quorate.engines.cluster.probe import probe
 from quorate.errors import ConnectionLost, TransportError
 from quorate.kv.requests import Response, WatchEvents, decode_response, encode
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 from quorate.node.config import Tuning
 from quorate.runtime.real.network import RealNetwork

@@ -13,10 +13,10 @@ from random import Random
 import uvloop
 
 from quorate import AsyncClient
-from quorate.cli.local_cluster import free_ports
 from quorate.dht.server.service import MapTuning
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import MembershipRefused, OutcomeUnknown
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 from quorate.node.config import Tuning
 from quorate.node.recovery import Recovery, recover_cluster

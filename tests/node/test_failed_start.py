@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from quorate.cli.local_cluster import free_ports
 from quorate.errors import ConfigurationError
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 from quorate.runtime.real.files import RealFiles
 from quorate.runtime.real.ports import real_ports

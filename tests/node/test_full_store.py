@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from quorate import AsyncClient
-from quorate.cli.local_cluster import free_ports
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import QuotaExceeded
 from quorate.kv.commands import Alarm, AlarmKind
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 from quorate.store.port import Limits
 

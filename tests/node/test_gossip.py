@@ -15,7 +15,7 @@ from tests.cli.commands import quorate_command
 from tests.engines.certificates import certificate
 
 from quorate import AsyncClient, Credentials
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 from quorate.protocol.gossip import Datagram, encode_datagram
 from quorate.protocol.gossip.messages import Dead

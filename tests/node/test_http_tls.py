@@ -18,13 +18,13 @@ from tests.waiting import until
 
 import quorate
 from quorate import ConfigurationError, QuorateError, TlsConfig
-from quorate.cli import health_check
-from quorate.cli.local_cluster import START_SECONDS, LocalCluster, LocalNode
-from quorate.cli.serve import build_parser, config_of
+from quorate.cli.cluster.serve import build_parser, config_of
+from quorate.cli.operate import health_check
 from quorate.doctor.settings import examine_settings
 from quorate.gateways.s3.callers import NodeCallers
 from quorate.gateways.s3.errors import S3Error
 from quorate.gateways.user_clients import UserClients
+from quorate.local_cluster import START_SECONDS, LocalCluster, LocalNode
 from quorate.node import Node, NodeConfig
 
 FILES = ("--tls-certificate", "c", "--tls-key", "k", "--tls-authority", "a")

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.local_cluster import free_ports
 from quorate.engines.cluster import ClusterStore
 from quorate.hosting.host import STORE_GROUP
 from quorate.kv.machine import KeyValueMachine
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 from quorate.node.disk.data_directory import SNAPSHOTS, WAL
 from quorate.node.disk.identity import FORMAT, Identity, save_identity

@@ -12,8 +12,8 @@ import trustme
 from tests.engines.certificates import certificate
 
 from quorate import AsyncClient, ConfigurationError, Credentials, TlsConfig
-from quorate.cli.local_cluster import free_ports
 from quorate.engines.cluster import ClusterStore
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 from quorate.protocol.raft.membership import AddLearner, Member
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from quorate import AsyncClient, Unavailable
-from quorate.cli.local_cluster import free_ports
 from quorate.dht.server import lifecycle
 from quorate.errors import DiskFull
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 from quorate.runtime.ports import Table
 from quorate.runtime.real.lmdb_table import LmdbTable

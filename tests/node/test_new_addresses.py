@@ -10,8 +10,8 @@ import trustme
 from tests.node.procedures import Cluster, Written, until, with_cluster
 
 from quorate import AsyncClient, Credentials, TlsConfig
-from quorate.cli.local_cluster import free_ports
 from quorate.engines.cluster import ClusterStore
+from quorate.local_cluster import free_ports
 from quorate.node import NodeConfig
 from quorate.protocol.raft.membership import UpdateAddress
 

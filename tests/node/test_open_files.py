@@ -18,8 +18,8 @@ from tests.node.conversation import serving
 from tests.node.procedures import TUNING, Cluster, until
 
 from quorate import AsyncClient, Client, Unavailable
-from quorate.cli.local_cluster import free_ports
 from quorate.gateways.table import GATEWAYS
+from quorate.local_cluster import free_ports
 from quorate.runtime.connections import connection_budget
 from quorate.runtime.connections.acceptor import Acceptor
 from quorate.streams.server.hosted import Streams

@@ -562,7 +562,7 @@ def test_directories_that_do_not_fit_are_refused(past: Past, tmp_path: Path) -> 
 def test_the_command_names_a_few_losses_and_lists_all(
     past: Past, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorate.cli.recover.SHOWN_MAX", 2)
+    monkeypatch.setattr("quorate.cli.backups.recover.SHOWN_MAX", 2)
     copy_of(past, tmp_path, "c")
     where = ["--data-dir", f"{tmp_path}/c", "--name", "c", "--address", "127.0.0.1:1"]
     shown = here(capsys, "recover", *where, "--losses", f"{tmp_path}/list").out

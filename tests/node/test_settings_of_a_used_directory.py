@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from quorate import AsyncClient
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 
 

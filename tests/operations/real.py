@@ -18,9 +18,9 @@ from tests.files.objects.places import collect
 from tests.operations.site import Halt, Site, work_briefly
 
 from quorate import AsyncClient, Credentials
-from quorate.cli.local_cluster import LocalCluster, LocalNode, Ports, free_ports
 from quorate.errors import ConfigurationError, OutcomeUnknown
 from quorate.hosting.recovery import Loss
+from quorate.local_cluster import LocalCluster, LocalNode, Ports, free_ports
 
 OPTIONS = ("--snapshot-entries", "50")
 

@@ -13,8 +13,8 @@ from tests.conformance.cluster import Cluster
 from tests.ownership.shop import CHARGES, Operator, queue_order, work_off
 
 from quorate import Client, StoreSealed, Unavailable
-from quorate.cli.local_cluster import LocalCluster, LocalNode
 from quorate.handover import takeover
+from quorate.local_cluster import LocalCluster, LocalNode
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 

@@ -14,7 +14,7 @@ import trustme
 from tests.engines.certificates import certificate
 from tests.gateways.zookeeper.programs import Program
 
-from quorate.cli.local_cluster import LocalCluster, free_ports
+from quorate.local_cluster import LocalCluster, free_ports
 
 SERVERS: Final = Path("/usr/local/lib/kube-apiserver/bin")
 KUBECTL: Final = Path("/usr/local/lib/kubectl/bin/kubectl")

@@ -27,7 +27,7 @@ from tests.system.small_disks import mount, mountable, unmount
 from tests.waiting import until
 
 from quorate import Client, Credentials
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 
 ROOT = Path(__file__).parents[2]
 DOCKER = ROOT / "packaging/docker"

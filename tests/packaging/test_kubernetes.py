@@ -15,7 +15,7 @@ from tests.documents.blocks import ROOT, block_with
 from tests.gateways.zookeeper.programs import Program
 from tests.packaging.kubernetes import KUBECTL, Kubernetes, control_plane, is_installed
 
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [
     pytest.mark.soak,

@@ -14,8 +14,8 @@ from tests.packaging.systemd import Service
 from tests.waiting import until
 
 from quorate import Client
-from quorate.cli import systemd
-from quorate.cli.local_cluster import free_ports
+from quorate.cli.cluster import systemd
+from quorate.local_cluster import free_ports
 
 pytestmark = [pytest.mark.linux, pytest.mark.system]
 

@@ -23,7 +23,7 @@ from tests.packaging.systemd import PACKAGING, Service, settings_of
 from tests.seeds import SEED
 
 from quorate import AsyncClient, Client, PermissionDenied, QuorateError, TlsConfig
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 
 pytestmark = [pytest.mark.system, pytest.mark.soak, pytest.mark.timeout(600)]
 PAGE = (PACKAGING.parent / "docs/how-to/production.md").read_text()

@@ -16,7 +16,7 @@ from tests.packaging.systemd import PACKAGING, settings_of
 from tests.waiting import until
 
 from quorate import Client
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 
 UNIT = PACKAGING / "quorate.service"
 BACKUP = PACKAGING / "quorate-backup.service"

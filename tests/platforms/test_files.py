@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from quorate import InvalidRequest
-from quorate.cli import file_copies
+from quorate.files import file_copies
 from quorate.platforms import file_names, files, procfs, syncs
 from quorate.platforms.file_locks import holder_of, open_locked
 from quorate.sorting.files.sources import expand

@@ -75,7 +75,7 @@ def windows(request, tmp_path_factory) -> Iterator[tuple[list[str], dict[str, st
     servers = request.getfixturevalue("shared_servers")
     postgresql = servers.postgresql_store().partition("?")[0]
     # The tests save a backup of it, and a shared cluster has the data of all tests.
-    from quorate.cli.local_cluster import LocalCluster
+    from quorate.local_cluster import LocalCluster
 
     cluster = LocalCluster(tmp_path_factory.mktemp("cluster"), 3, 0)
     urls = {"QUORATE_TEST_CLUSTER": cluster.url, "QUORATE_TEST_POSTGRESQL": postgresql}

@@ -9,8 +9,8 @@ import threading
 import pytest
 
 import quorate
-from quorate.cli.local_cluster import free_ports
 from quorate.errors import LockTimeout, Unavailable
+from quorate.local_cluster import free_ports
 
 TTL = 1.0
 

@@ -25,14 +25,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from tests.waiting import PATIENCE_SECONDS
 
 import quorate
-from quorate.cli.local_cluster import free_ports
-from quorate.cli.serve import _pages_of
+from quorate.cli.cluster.serve import _pages_of
 from quorate.engines.cluster.access_keys import AccessKey
 from quorate.gateways.host import GatewayHost
 from quorate.gateways.s3.access_keys import add_key
 from quorate.gateways.table import GATEWAYS
 from quorate.kv.commands import AddUser
 from quorate.kv.passwords import verifier_of
+from quorate.local_cluster import free_ports
 from quorate.node import Node, NodeConfig
 from quorate.runtime.monitoring import audit
 from quorate.store.port import Limits

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.cli.cap import _rows
+from quorate.cli.testing.cap import _rows
 from quorate.simulation.cap import SIDES, run_experiment
 
 pytestmark = pytest.mark.slow

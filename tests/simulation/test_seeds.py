@@ -14,7 +14,7 @@ import pytest
 from tests.seeds import rest_in_soak, seeds_of_run
 from tests.simulation.workloads.mixes import MIXES
 
-from quorate.cli import simulate
+from quorate.cli.testing import simulate
 from quorate.simulation.plan import draw_plan
 from quorate.simulation.workloads import STORE, Mix
 from quorate.simulation.world import Result, World

@@ -21,9 +21,9 @@ from tests.system import ordinary_user, small_disks
 from tests.waiting import until
 
 import quorate
-from quorate.cli import local_cluster
-from quorate.cli.local_cluster import LocalCluster, LocalNode
+from quorate import local_cluster
 from quorate.errors import ConfigurationError, DiskFull, InvalidRequest, SortFailed, Unavailable
+from quorate.local_cluster import LocalCluster, LocalNode
 from quorate.node.config import NodeConfig
 from quorate.runtime.blocks.client import BlockAccess, BlockConnection, BlockLost
 from quorate.runtime.blocks.server import BlockServer

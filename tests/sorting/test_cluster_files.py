@@ -11,7 +11,7 @@ import pytest
 from tests.shared_servers import SharedServers
 
 import quorate
-from quorate.client.sync_files import SyncFiles
+from quorate.client.generated.sync_files import SyncFiles
 from quorate.errors import InvalidRequest
 from quorate.sorting import Csv, Lines, Records, generate_records
 from quorate.sorting.formats import Format

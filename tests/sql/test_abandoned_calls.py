@@ -15,8 +15,8 @@ from tests.client.test_line_faults import started_cluster
 from tests.waiting import PATIENCE_SECONDS
 
 import quorate.sql
-from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import OutcomeUnknown, StatementFailed
+from quorate.local_cluster import LocalCluster
 from quorate.sql.client import sender
 from quorate.sql.client.channel import Channel
 from quorate.sql.requests import INTERRUPT, End

@@ -14,10 +14,10 @@ import apsw
 import pytest
 
 import quorate
-from quorate.cli.sql import _run_lines
-from quorate.cli.sql_output import OutputFormat
-from quorate.cli.sql_session import Session
-from quorate.client.sync_database import SyncDatabase
+from quorate.cli.data.sql import _run_lines
+from quorate.cli.data.sql_output import OutputFormat
+from quorate.cli.data.sql_session import Session
+from quorate.client.generated.sync_database import SyncDatabase
 from quorate.errors import InvalidRequest
 from quorate.sql.client.dumping import dump
 

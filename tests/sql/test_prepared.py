@@ -11,7 +11,7 @@ import pytest
 from tests.shared_servers import SharedServers
 
 from quorate import Client, QuorateError
-from quorate.client.sync_database import SyncDatabase
+from quorate.client.generated.sync_database import SyncDatabase
 from quorate.errors import OutcomeUnknown, StatementFailed
 from quorate.sql.server.applying import replica
 from quorate.sql.server.writing import writer

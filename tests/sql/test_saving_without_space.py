@@ -10,7 +10,7 @@ import apsw
 import pytest
 from tests.conformance.cluster import Cluster
 
-from quorate.cli.health import describe_data
+from quorate.cli.operate.health import describe_data
 from quorate.errors import DiskFull, InvalidRequest, Unavailable
 from quorate.sql.client import saving, source_file
 from quorate.sql.server.applying.replica import copy_from

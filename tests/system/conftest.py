@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tests.shared_servers import SharedServers
 
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from quorate.cli.local_cluster import LocalCluster, LocalNode, Ports
+from quorate.local_cluster import LocalCluster, LocalNode, Ports
 
 CLONE_NEWNET = 0x40000000
 PORT = 7400

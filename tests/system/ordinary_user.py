@@ -13,7 +13,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 NAMELESS: Final = 54_321
 """A user and group without an entry in /etc/passwd, like those of many containers."""

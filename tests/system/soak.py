@@ -23,8 +23,8 @@ from tests.system.namespaces import Network, cluster_in, inside, unavailable
 from tests.system.workloads import same_state
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster, LocalNode
 from quorate.errors import QuorateError
+from quorate.local_cluster import LocalCluster, LocalNode
 from quorate.simulation.checkers.linearizability import check_linearizability
 from quorate.simulation.checkers.locks import check_locks
 from quorate.simulation.checkers.store import check_watches

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster, LocalNode, Ports, free_ports
 from quorate.kv.requests import SaveSnapshot, SnapshotPart, decode_response, encode
+from quorate.local_cluster import LocalCluster, LocalNode, Ports, free_ports
 from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.connection import Connection
 from quorate.runtime.transport.dialer import Dialer

@@ -18,9 +18,9 @@ from tests.system.workloads import (
 )
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import LeaseExists
+from quorate.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.system
 

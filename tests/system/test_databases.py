@@ -13,7 +13,7 @@ import apsw
 import pytest
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 from quorate.sql.client.router import ClusterRouter
 from quorate.sql.server.copies.checksums import connect
 

@@ -15,8 +15,8 @@ from tests.system import ordinary_user, small_disks
 from tests.system.workloads import until
 
 from quorate import AsyncClient, QuorateError
-from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import DiskFull
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [
     pytest.mark.system,

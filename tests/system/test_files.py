@@ -13,11 +13,11 @@ import pytest
 from tests.seeds import SEED
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster, LocalNode
 from quorate.errors import FileDamaged, OutcomeUnknown, PathMissing, QuorateError
 from quorate.files.client.files import Files
 from quorate.files.server.garbage_collector import GRACE_SECONDS, SWEEP_SECONDS
 from quorate.files.server.hosted import FILES
+from quorate.local_cluster import LocalCluster, LocalNode
 
 pytestmark = pytest.mark.system
 NAMES = 6

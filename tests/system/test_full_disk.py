@@ -13,8 +13,8 @@ from tests.system.small_disks import mount, mountable, unmount
 from tests.system.workloads import lead, same_state, stale, until
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster, LocalNode
 from quorate.errors import DiskFull
+from quorate.local_cluster import LocalCluster, LocalNode
 from quorate.runtime.wal.log import FIRST_SEQUENCE
 from quorate.runtime.wal.segment import segment_path
 from quorate.sql.client.database import Database

@@ -17,7 +17,7 @@ import pytest
 from tests.shared_servers import SharedServers
 from tests.waiting import until
 
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 GUIDES = Path(__file__).parents[2] / "docs/how-to"

@@ -10,8 +10,8 @@ import pytest
 
 import quorate
 import quorate.sql
-from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import LimitExceeded
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.system, pytest.mark.soak]
 ROWS = 1_000_000

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.system, pytest.mark.soak]
 ROWS_AT_ONCE = 200_000

@@ -14,7 +14,7 @@ from tests.gateways.zookeeper.raw_client import Connection, Op, Session
 from tests.shared_servers import SharedServers
 
 from quorate import AsyncClient
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 from quorate.store import Put, Range, WatchRequest
 from quorate.testing.contract.base import following
 from quorate.tree.znodes import Znode

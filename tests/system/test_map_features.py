@@ -8,8 +8,8 @@ from contextlib import aclosing, suppress
 import pytest
 
 from quorate import AsyncClient, ChangesMissed, NearCache, OutcomeUnknown, Unavailable
-from quorate.cli.local_cluster import LocalCluster
 from quorate.dht.client.maps import Map
+from quorate.local_cluster import LocalCluster
 from quorate.protocol.placement import Key
 
 WORKERS = 8

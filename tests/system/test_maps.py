@@ -11,10 +11,10 @@ import pytest
 from tests.system.workloads import new_seats
 
 from quorate import AsyncClient, MapConsistency, OutcomeUnknown, Unavailable
-from quorate.cli.local_cluster import LocalCluster
 from quorate.dht.client.maps import Map
 from quorate.dht.requests import Version
 from quorate.engines.cluster import ClusterStore
+from quorate.local_cluster import LocalCluster
 from quorate.protocol.placement import Key
 from quorate.protocol.raft.membership import AddLearner, Member, Promote, Remove
 

@@ -11,8 +11,8 @@ import pytest
 from tests.system.workloads import command, load, new_seats, replace_members
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster, LocalNode, Ports, free_ports
 from quorate.engines.cluster import ClusterStore
+from quorate.local_cluster import LocalCluster, LocalNode, Ports, free_ports
 from quorate.protocol.raft.membership import AddLearner, Member, Promote, Remove
 
 pytestmark = pytest.mark.system

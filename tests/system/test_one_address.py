@@ -17,9 +17,9 @@ import trustme
 from tests.waiting import until
 
 import quorate
-from quorate.cli import doctor, status
-from quorate.cli.local_cluster import LocalCluster
+from quorate.cli.operate import doctor, status
 from quorate.engines.cluster.probe import probe
+from quorate.local_cluster import LocalCluster
 from quorate.platforms import loops
 from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.dialer import Dialer

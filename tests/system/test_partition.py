@@ -13,7 +13,7 @@ from tests.system.namespaces import HUB, Network, cluster_in, inside, unavailabl
 from tests.system.workloads import lead, same_state, until
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster, LocalNode
+from quorate.local_cluster import LocalCluster, LocalNode
 
 REASON = unavailable()
 pytestmark = [

@@ -21,8 +21,8 @@ from tests.system.released_data import DAY, KINDS, TIMEOUT_SECONDS, Files
 from tests.system.releases import ROOT, WITH_ENGINES, source_of
 
 from quorate import AsyncClient, LeaseNotFound
-from quorate.cli.local_cluster import LocalCluster
 from quorate.files.entries import INDEXED
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 WRITER = "from tests.system.released_data import main; main()"

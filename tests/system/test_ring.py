@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from tests.waiting import until
 
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.system
 

@@ -19,10 +19,10 @@ from tests.system.workloads import same_state, until
 
 import quorate
 import quorate.sql
-from quorate.cli.local_cluster import LOG, LocalCluster, LocalNode
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import InvalidRequest, StatementFailed, Unavailable
 from quorate.files.client.files import PathKind
+from quorate.local_cluster import LOG, LocalCluster, LocalNode
 from quorate.sql.client.database import Database
 
 pytestmark = [pytest.mark.system, pytest.mark.soak]

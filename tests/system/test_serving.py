@@ -17,8 +17,8 @@ from tests.waiting import PATIENCE_SECONDS, until
 
 import quorate
 import quorate.sql
-from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import ConfigurationError
+from quorate.local_cluster import LocalCluster
 from quorate.node.config import NodeConfig
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.local_cluster import LocalCluster, free_ports
+from quorate.local_cluster import LocalCluster, free_ports
 
 ROOT = Path(__file__).parents[2]
 SHOP = ROOT / "examples/shop"

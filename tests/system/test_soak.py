@@ -16,7 +16,7 @@ from tests.system.workloads import (
 )
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.system, pytest.mark.soak]
 

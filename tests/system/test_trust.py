@@ -14,11 +14,11 @@ from tests.runtime.transport.authorities import replace_file
 from tests.system.workloads import new_seats
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster, LocalNode, free_ports
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.cluster.login import DelegatedLogin
 from quorate.engines.cluster.probe import probe, read_at
 from quorate.errors import ConfigurationError, HandshakeRefused, TransportError, Unauthenticated
+from quorate.local_cluster import LocalCluster, LocalNode, free_ports
 from quorate.node import Node, NodeConfig
 from quorate.node.members.peers import names_member
 from quorate.protocol.raft import Member

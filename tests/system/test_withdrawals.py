@@ -22,12 +22,12 @@ from tests.runtime.transport.authorities import add_to, in_days, install, replac
 from tests.system.test_trust import knock, peer_hello
 
 import quorate
-from quorate.cli.local_cluster import LOG, LocalCluster, LocalNode, Ports, free_ports
-from quorate.cli.serve import build_parser, config_of
+from quorate.cli.cluster.serve import build_parser, config_of
 from quorate.engines.cluster import ClusterStore
 from quorate.engines.cluster.login import CertificateLogin, DelegatedLogin
 from quorate.engines.cluster.probe import probe
 from quorate.errors import HandshakeRefused, PermissionDenied
+from quorate.local_cluster import LOG, LocalCluster, LocalNode, Ports, free_ports
 from quorate.runtime.transport.address import join_address, split_address
 from quorate.runtime.transport.certificates import NODE_MARK
 from quorate.runtime.transport.connection import encode_frame

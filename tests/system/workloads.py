@@ -12,7 +12,6 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster, LocalNode, Ports, free_ports
 from quorate.kv.requests import (
     ReadAll,
     ReadDone,
@@ -22,6 +21,7 @@ from quorate.kv.requests import (
     decode_response,
     encode,
 )
+from quorate.local_cluster import LocalCluster, LocalNode, Ports, free_ports
 from quorate.runtime.real.network import RealNetwork
 from quorate.runtime.transport.connection import Connection, ignore_loss
 from quorate.runtime.transport.dialer import Dialer

@@ -9,7 +9,7 @@ import pytest
 from tests.teams.teams import ROOT, Team
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 _numbers = count()
 

@@ -10,8 +10,8 @@ from tests.gateways.s3.gateway import client_of
 
 import quorate
 from quorate import Access, AsyncClient, Credentials, Permission
-from quorate.cli.local_cluster import LocalCluster
 from quorate.gateways.s3.access_keys import add_key
+from quorate.local_cluster import LocalCluster
 
 ROOT = Credentials(user="root", password="secret")
 Result = TypeVar("Result")

@@ -16,7 +16,7 @@ from tests.waiting import until
 
 import quorate
 from quorate import Access, AsyncClient, Permission, PermissionDenied
-from quorate.cli import role as role_command
+from quorate.cli.access import role as role_command
 from quorate.errors import DirectoryQuotaExceeded, PathMissing
 from quorate.files import entries, quotas
 from quorate.files.checksums import sums_of

@@ -19,7 +19,7 @@ from tests.transactions.databases.servers import (
     is_installed,
 )
 
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 
 @pytest.fixture(params=ENGINES)

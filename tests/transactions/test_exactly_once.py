@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from quorate import AsyncClient
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 CONSUMERS = 3
 ROUNDS = 30

@@ -15,7 +15,7 @@ from sqlalchemy.orm import scoped_session, sessionmaker
 from tests.waiting import until
 
 from quorate import Client, InvalidRequest
-from quorate.cli.worker_program import load_program
+from quorate.cli.tasks.worker_program import load_program
 from quorate.transactions import Plan, Retry
 
 pytestmark = pytest.mark.peer

@@ -16,7 +16,7 @@ from tests.transactions.shops import Order
 from tests.transactions.test_crashes import DRIVERS, create_orders, outcomes_of
 
 from quorate import AsyncClient, QuorateError
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 DATABASES = ("buy_in_databases", "buy_undoably")
 """The programs that use databases."""

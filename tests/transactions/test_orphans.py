@@ -15,8 +15,8 @@ from tests.waiting import until
 
 import quorate
 from quorate import AsyncClient, Client, Credentials
-from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import TransactionExists
+from quorate.local_cluster import LocalCluster
 from quorate.store.transaction_keys import OWNERS, STORE
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]

@@ -9,171 +9,201 @@ from quorate.loading import LazyModule
 from quorate.platforms.support import need_linux, need_unix
 
 if TYPE_CHECKING:  # for the import rules
-    import quorate.cli.alarm
-    import quorate.cli.auth
-    import quorate.cli.backup
-    import quorate.cli.barrier
-    import quorate.cli.cap
-    import quorate.cli.certs
-    import quorate.cli.console
-    import quorate.cli.copies
-    import quorate.cli.database
-    import quorate.cli.demo
-    import quorate.cli.dev
-    import quorate.cli.doctor
-    import quorate.cli.elect
-    import quorate.cli.files
-    import quorate.cli.gossip
-    import quorate.cli.health_check
-    import quorate.cli.kv
-    import quorate.cli.lock
-    import quorate.cli.map
-    import quorate.cli.member
-    import quorate.cli.migrate
-    import quorate.cli.monitoring
-    import quorate.cli.mount
-    import quorate.cli.owner
-    import quorate.cli.queue
-    import quorate.cli.recover
-    import quorate.cli.registry
-    import quorate.cli.ring
-    import quorate.cli.role
-    import quorate.cli.semaphore
-    import quorate.cli.serve
-    import quorate.cli.simulate
-    import quorate.cli.snapshot
-    import quorate.cli.sort
-    import quorate.cli.sort_check
-    import quorate.cli.sort_generate
-    import quorate.cli.sql
-    import quorate.cli.status
-    import quorate.cli.task
-    import quorate.cli.topic
-    import quorate.cli.transaction
-    import quorate.cli.user
-    import quorate.cli.worker
-    import quorate.cli.znode  # noqa: F401  for the import rules
+    import quorate.cli.access.auth
+    import quorate.cli.access.certs
+    import quorate.cli.access.role
+    import quorate.cli.access.user
+    import quorate.cli.backups.backup
+    import quorate.cli.backups.migrate
+    import quorate.cli.backups.owner
+    import quorate.cli.backups.recover
+    import quorate.cli.backups.snapshot
+    import quorate.cli.cluster.demo
+    import quorate.cli.cluster.dev
+    import quorate.cli.cluster.serve
+    import quorate.cli.coordinate.barrier
+    import quorate.cli.coordinate.elect
+    import quorate.cli.coordinate.lock
+    import quorate.cli.coordinate.queue
+    import quorate.cli.coordinate.registry
+    import quorate.cli.coordinate.semaphore
+    import quorate.cli.coordinate.transaction
+    import quorate.cli.data.database
+    import quorate.cli.data.files
+    import quorate.cli.data.kv
+    import quorate.cli.data.map
+    import quorate.cli.data.mount
+    import quorate.cli.data.sql
+    import quorate.cli.data.topic
+    import quorate.cli.data.znode
+    import quorate.cli.operate.alarm
+    import quorate.cli.operate.console
+    import quorate.cli.operate.copies
+    import quorate.cli.operate.doctor
+    import quorate.cli.operate.gossip
+    import quorate.cli.operate.health_check
+    import quorate.cli.operate.member
+    import quorate.cli.operate.monitoring
+    import quorate.cli.operate.ring
+    import quorate.cli.operate.status
+    import quorate.cli.sorting.sort
+    import quorate.cli.sorting.sort_check
+    import quorate.cli.sorting.sort_generate
+    import quorate.cli.tasks.task
+    import quorate.cli.tasks.worker
+    import quorate.cli.testing.cap
+    import quorate.cli.testing.simulate  # noqa: F401  for the import rules
 
 GROUPS: Final = {
     "Run a cluster": {
-        "dev": (LazyModule("quorate.cli.dev"), "run a cluster on this machine, for development"),
-        "demo": (LazyModule("quorate.cli.demo"), "show a failover in 20 seconds"),
-        "serve": (LazyModule("quorate.cli.serve"), "run one node"),
+        "dev": (
+            LazyModule("quorate.cli.cluster.dev"),
+            "run a cluster on this machine, for development",
+        ),
+        "demo": (LazyModule("quorate.cli.cluster.demo"), "show a failover in 20 seconds"),
+        "serve": (LazyModule("quorate.cli.cluster.serve"), "run one node"),
     },
     "Operate it": {
-        "status": (LazyModule("quorate.cli.status"), "show each node's role and health"),
+        "status": (LazyModule("quorate.cli.operate.status"), "show each node's role and health"),
         "health": (
-            LazyModule("quorate.cli.health_check"),
+            LazyModule("quorate.cli.operate.health_check"),
             "check that one node is healthy, for container probes",
         ),
         "doctor": (
-            LazyModule("quorate.cli.doctor"),
+            LazyModule("quorate.cli.operate.doctor"),
             "check a node's machine and settings for problems",
         ),
         "member": (
-            LazyModule("quorate.cli.member"),
+            LazyModule("quorate.cli.operate.member"),
             "add, remove, promote and drain members; transfer leadership",
         ),
-        "gossip": (LazyModule("quorate.cli.gossip"), "list nodes as alive, suspect, dead or left"),
-        "ring": (LazyModule("quorate.cli.ring"), "show how map data is spread over the nodes"),
+        "gossip": (
+            LazyModule("quorate.cli.operate.gossip"),
+            "list nodes as alive, suspect, dead or left",
+        ),
+        "ring": (
+            LazyModule("quorate.cli.operate.ring"),
+            "show how map data is spread over the nodes",
+        ),
         "copies": (
-            LazyModule("quorate.cli.copies"),
+            LazyModule("quorate.cli.operate.copies"),
             "show or set the cluster's replication factor",
         ),
-        "alarm": (LazyModule("quorate.cli.alarm"), "list and clear alarms"),
-        "console": (LazyModule("quorate.cli.console"), "serve the console without a node"),
+        "alarm": (LazyModule("quorate.cli.operate.alarm"), "list and clear alarms"),
+        "console": (LazyModule("quorate.cli.operate.console"), "serve the console without a node"),
         "monitoring": (
-            LazyModule("quorate.cli.monitoring"),
+            LazyModule("quorate.cli.operate.monitoring"),
             "write alerts for Prometheus and a dashboard for Grafana",
         ),
     },
     "Read and write data": {
-        "kv": (LazyModule("quorate.cli.kv"), "get, put, delete, list and watch keys"),
-        "map": (LazyModule("quorate.cli.map"), "read, write, save, restore and repair maps"),
-        "files": (LazyModule("quorate.cli.files"), "list, copy, move and remove files"),
+        "kv": (LazyModule("quorate.cli.data.kv"), "get, put, delete, list and watch keys"),
+        "map": (LazyModule("quorate.cli.data.map"), "read, write, save, restore and repair maps"),
+        "files": (LazyModule("quorate.cli.data.files"), "list, copy, move and remove files"),
         "mount": (
-            LazyModule("quorate.cli.mount"),
+            LazyModule("quorate.cli.data.mount"),
             "mount the cluster's files as a local directory",
         ),
-        "sql": (LazyModule("quorate.cli.sql"), "run SQL on a database"),
+        "sql": (LazyModule("quorate.cli.data.sql"), "run SQL on a database"),
         "database": (
-            LazyModule("quorate.cli.database"),
+            LazyModule("quorate.cli.data.database"),
             "list, load, save, check and drop databases",
         ),
         "topic": (
-            LazyModule("quorate.cli.topic"),
+            LazyModule("quorate.cli.data.topic"),
             "manage topics, send and read messages, show consumer lag",
         ),
         "znode": (
-            LazyModule("quorate.cli.znode"),
+            LazyModule("quorate.cli.data.znode"),
             "list, get, put and delete ZooKeeper znodes",
         ),
     },
     "Run background tasks": {
-        "worker": (LazyModule("quorate.cli.worker"), "run tasks, schedules and plans"),
-        "task": (LazyModule("quorate.cli.task"), "list, retry and cancel tasks; manage queues"),
+        "worker": (LazyModule("quorate.cli.tasks.worker"), "run tasks, schedules and plans"),
+        "task": (
+            LazyModule("quorate.cli.tasks.task"),
+            "list, retry and cancel tasks; manage queues",
+        ),
     },
     "Coordinate programs": {
-        "lock": (LazyModule("quorate.cli.lock"), "run a command while holding a lock"),
+        "lock": (LazyModule("quorate.cli.coordinate.lock"), "run a command while holding a lock"),
         "elect": (
-            LazyModule("quorate.cli.elect"),
+            LazyModule("quorate.cli.coordinate.elect"),
             "run a command while this process is the leader",
         ),
         "semaphore": (
-            LazyModule("quorate.cli.semaphore"),
+            LazyModule("quorate.cli.coordinate.semaphore"),
             "run a command, at most N at a time across all machines",
         ),
-        "queue": (LazyModule("quorate.cli.queue"), "put elements into a queue, or take them"),
+        "queue": (
+            LazyModule("quorate.cli.coordinate.queue"),
+            "put elements into a queue, or take them",
+        ),
         "transaction": (
-            LazyModule("quorate.cli.transaction"),
+            LazyModule("quorate.cli.coordinate.transaction"),
             "inspect transactions, and recover those of crashed processes",
         ),
-        "barrier": (LazyModule("quorate.cli.barrier"), "close or open a barrier, or wait for it"),
+        "barrier": (
+            LazyModule("quorate.cli.coordinate.barrier"),
+            "close or open a barrier, or wait for it",
+        ),
         "registry": (
-            LazyModule("quorate.cli.registry"),
+            LazyModule("quorate.cli.coordinate.registry"),
             "list, watch or register a service's instances",
         ),
     },
     "Control access": {
-        "certs": (LazyModule("quorate.cli.certs"), "make, renew and revoke TLS certificates"),
-        "auth": (LazyModule("quorate.cli.auth"), "require logins, or stop requiring them"),
-        "user": (LazyModule("quorate.cli.user"), "add and delete users, set passwords and roles"),
-        "role": (LazyModule("quorate.cli.role"), "define which keys a role may read and write"),
+        "certs": (
+            LazyModule("quorate.cli.access.certs"),
+            "make, renew and revoke TLS certificates",
+        ),
+        "auth": (LazyModule("quorate.cli.access.auth"), "require logins, or stop requiring them"),
+        "user": (
+            LazyModule("quorate.cli.access.user"),
+            "add and delete users, set passwords and roles",
+        ),
+        "role": (
+            LazyModule("quorate.cli.access.role"),
+            "define which keys a role may read and write",
+        ),
     },
     "Back up and move data": {
         "backup": (
-            LazyModule("quorate.cli.backup"),
+            LazyModule("quorate.cli.backups.backup"),
             "save, check and restore backups of everything",
         ),
         "snapshot": (
-            LazyModule("quorate.cli.snapshot"),
+            LazyModule("quorate.cli.backups.snapshot"),
             "save, check and restore only the key-value store",
         ),
         "migrate": (
-            LazyModule("quorate.cli.migrate"),
+            LazyModule("quorate.cli.backups.migrate"),
             "move data between engines, or import it from ZooKeeper",
         ),
         "owner": (
-            LazyModule("quorate.cli.owner"),
+            LazyModule("quorate.cli.backups.owner"),
             "show whether a store is a copy, and let it take over",
         ),
         "recover": (
-            LazyModule("quorate.cli.recover"),
+            LazyModule("quorate.cli.backups.recover"),
             "start a new cluster when most nodes are lost",
         ),
     },
     "Sort files": {
-        "sort": (LazyModule("quorate.cli.sort"), "sort files larger than memory"),
-        "sort-check": (LazyModule("quorate.cli.sort_check"), "check that a file is sorted"),
+        "sort": (LazyModule("quorate.cli.sorting.sort"), "sort files larger than memory"),
+        "sort-check": (LazyModule("quorate.cli.sorting.sort_check"), "check that a file is sorted"),
         "sort-generate": (
-            LazyModule("quorate.cli.sort_generate"),
+            LazyModule("quorate.cli.sorting.sort_generate"),
             "write test records to sort, as gensort does",
         ),
     },
     "Test": {
-        "cap": (LazyModule("quorate.cli.cap"), "show what still works during a network partition"),
+        "cap": (
+            LazyModule("quorate.cli.testing.cap"),
+            "show what still works during a network partition",
+        ),
         "simulate": (
-            LazyModule("quorate.cli.simulate"),
+            LazyModule("quorate.cli.testing.simulate"),
             "test simulated clusters with randomized fault injection",
         ),
     },

@@ -36,12 +36,12 @@ from quorate.loading import LazyModule
 from quorate.platforms import standard_streams
 
 if TYPE_CHECKING:  # for the import rules
-    import quorate.cli.completion  # noqa: F401  for the import rules
+    import quorate.cli.shell.completion  # noqa: F401  for the import rules
 
 GROUPS: Final = {
     **commands.GROUPS,
     "Set up your shell": {
-        "completion": (LazyModule("quorate.cli.completion"), commands.COMPLETION)
+        "completion": (LazyModule("quorate.cli.shell.completion"), commands.COMPLETION)
     },
 }
 """The commands by purpose, as the help and the reference list them."""

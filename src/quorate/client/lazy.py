@@ -11,14 +11,17 @@ from quorate.loading import LazyModule
 
 if TYPE_CHECKING:
     from quorate.backup.backups import Backups
-    from quorate.client.sync_backups import SyncBackups
-    from quorate.client.sync_database import SyncDatabase
-    from quorate.client.sync_files import SyncFiles
-    from quorate.client.sync_maps import SyncMap, SyncMergingMap
-    from quorate.client.sync_tasks import SyncTasks
-    from quorate.client.sync_topic import SyncTopic
-    from quorate.client.sync_transactions import SyncDistributedTransaction, SyncTransactions
-    from quorate.client.sync_znodes import SyncZnodes
+    from quorate.client.generated.sync_backups import SyncBackups
+    from quorate.client.generated.sync_database import SyncDatabase
+    from quorate.client.generated.sync_files import SyncFiles
+    from quorate.client.generated.sync_maps import SyncMap, SyncMergingMap
+    from quorate.client.generated.sync_tasks import SyncTasks
+    from quorate.client.generated.sync_topic import SyncTopic
+    from quorate.client.generated.sync_transactions import (
+        SyncDistributedTransaction,
+        SyncTransactions,
+    )
+    from quorate.client.generated.sync_znodes import SyncZnodes
     from quorate.dht.client.listing import MapInfo
     from quorate.dht.client.map_client import MapClient
     from quorate.dht.client.maps import Map
@@ -77,22 +80,22 @@ _MODULES: Final = {
     "MapInfo": LazyModule("quorate.dht.client.listing"),
     "MergingMap": LazyModule("quorate.dht.client.merging_maps"),
     "NearCache": LazyModule("quorate.dht.client.near_cache"),
-    "SyncBackups": LazyModule("quorate.client.sync_backups"),
-    "SyncDatabase": LazyModule("quorate.client.sync_database"),
-    "SyncDistributedTransaction": LazyModule("quorate.client.sync_transactions"),
-    "SyncFiles": LazyModule("quorate.client.sync_files"),
-    "SyncMap": LazyModule("quorate.client.sync_maps"),
-    "SyncMergingMap": LazyModule("quorate.client.sync_maps"),
-    "SyncTransactions": LazyModule("quorate.client.sync_transactions"),
+    "SyncBackups": LazyModule("quorate.client.generated.sync_backups"),
+    "SyncDatabase": LazyModule("quorate.client.generated.sync_database"),
+    "SyncDistributedTransaction": LazyModule("quorate.client.generated.sync_transactions"),
+    "SyncFiles": LazyModule("quorate.client.generated.sync_files"),
+    "SyncMap": LazyModule("quorate.client.generated.sync_maps"),
+    "SyncMergingMap": LazyModule("quorate.client.generated.sync_maps"),
+    "SyncTransactions": LazyModule("quorate.client.generated.sync_transactions"),
     "GroupInfo": LazyModule("quorate.streams.client.listing"),
     "TopicInfo": LazyModule("quorate.streams.client.listing"),
     "Streams": LazyModule("quorate.streams.client.streams"),
     "Topic": LazyModule("quorate.streams.client.topic"),
-    "SyncTasks": LazyModule("quorate.client.sync_tasks"),
+    "SyncTasks": LazyModule("quorate.client.generated.sync_tasks"),
     "Tasks": LazyModule("quorate.tasks"),
-    "SyncTopic": LazyModule("quorate.client.sync_topic"),
+    "SyncTopic": LazyModule("quorate.client.generated.sync_topic"),
     "Transactions": LazyModule("quorate.transactions"),
-    "SyncZnodes": LazyModule("quorate.client.sync_znodes"),
+    "SyncZnodes": LazyModule("quorate.client.generated.sync_znodes"),
     "Znodes": LazyModule("quorate.tree.client.znodes"),
 }
 

@@ -8,8 +8,8 @@ from typing import Self
 from quorate.client.async_client import AsyncClient, resolve_url
 from quorate.client.blocks import guard, guarded
 from quorate.client.event_stream import TIMEOUT_SECONDS
+from quorate.client.generated.sync_base import KV, ClientBase, SyncAccounts
 from quorate.client.portal import Portal
-from quorate.client.sync_base import KV, ClientBase, SyncAccounts
 from quorate.client.sync_mixins import Events
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import Credentials

@@ -9,8 +9,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, overload
 
 from quorate.client.blocks import guard, guarded
+from quorate.client.generated.sync_database import SyncDatabase, SyncTransaction
 from quorate.client.portal import Portal
-from quorate.client.sync_database import SyncDatabase, SyncTransaction
 from quorate.errors import QuorateError
 from quorate.sql.client.database import Transaction
 from quorate.streams.client.destination import GivenHeaders

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from quorate import AsyncClient, InvalidRequest, MapWrites
-from quorate.cli.map import run
+from quorate.cli.data.map import run
 from quorate.dht.client import backup
 from quorate.errors import ConfigurationError, SnapshotDamaged
 from quorate.protocol.placement import Key

@@ -11,8 +11,8 @@ import pytest
 from tests.cli.commands import Done, here
 from tests.dht.engines.places import Places
 
-from quorate.cli.local_cluster import LocalCluster
 from quorate.dht.client import external, migration
+from quorate.local_cluster import LocalCluster
 
 
 @pytest.fixture(scope="module")

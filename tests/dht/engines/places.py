@@ -14,7 +14,7 @@ from tests.engines.cassandra_servers import CassandraServers
 from tests.engines.mongodb_servers import MongoServers, ShardedMongoServers
 
 from quorate import OutcomeUnknown, Unavailable
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 FEW_BUCKETS: Final = "buckets=32"
 """A scan reads every bucket, and tests scan many small maps."""

@@ -9,8 +9,8 @@ from tests.cli.commands import here
 from tests.engines.cassandra_driver import need_driver
 
 from quorate import Client, ConfigurationError, InvalidRequest, Unavailable, UnsupportedByEngine
-from quorate.cli.local_cluster import free_ports
 from quorate.client.engine_table import PACKAGES
+from quorate.local_cluster import free_ports
 
 ENGINES = ["cassandra", "mongodb"]
 

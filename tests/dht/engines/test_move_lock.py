@@ -18,7 +18,6 @@ from tests.dht.engines.places import Places
 from tests.dht.engines.test_moving import Command
 
 from quorate import AsyncClient, Client, InvalidRequest, MapWrites, QuorateError
-from quorate.cli.local_cluster import LocalCluster
 from quorate.dht.client import migration
 from quorate.dht.client.migration import MapMigration, Side
 from quorate.dht.client.move_lock import unlock
@@ -28,6 +27,7 @@ from quorate.dht.memory import LocalRouter
 from quorate.dht.requests import PutKeys
 from quorate.dht.server.lifecycle import MapLifecycle
 from quorate.engines.memory import MemoryStore
+from quorate.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.slow
 

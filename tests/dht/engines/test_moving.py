@@ -30,10 +30,10 @@ from quorate import (
     Permission,
     PermissionDenied,
 )
-from quorate.cli.local_cluster import LocalCluster
 from quorate.dht.client.migration import MapMigration
 from quorate.dht.home import HOME
 from quorate.dht.keys import PLAIN, encoded_key_of, map_prefix
+from quorate.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.slow
 

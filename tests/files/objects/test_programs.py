@@ -20,9 +20,9 @@ from tests.files.objects.servers import SECRET
 from tests.shared_servers import SharedServers
 
 from quorate import AsyncClient, Client
-from quorate.cli.local_cluster import free_ports
 from quorate.client.engine_table import addresses_of
 from quorate.errors import InvalidRequest, StoreSealed
+from quorate.local_cluster import free_ports
 
 
 def quorate(*arguments: str, before: str = "", **environment: str) -> subprocess.CompletedProcess:

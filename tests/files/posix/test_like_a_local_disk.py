@@ -24,7 +24,7 @@ from tests.seeds import rest_in_soak, seeds_of_run
 from tests.system import ordinary_user
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.linux
 

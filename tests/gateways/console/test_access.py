@@ -15,7 +15,7 @@ from tests.tasks.jobs import process_id
 
 import quorate
 from quorate import Access, Credentials, Permission
-from quorate.cli.local_cluster import LocalCluster, LocalNode
+from quorate.local_cluster import LocalCluster, LocalNode
 
 pytestmark = [pytest.mark.peer, pytest.mark.system]
 PASSWORD = "a password"

@@ -9,7 +9,7 @@ from playwright.sync_api import Page, expect
 
 import quorate
 from quorate import Access, Credentials, Permission
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(180), pytest.mark.slow]
 PASSWORD = "a password"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tests.engines.etcd_servers import EtcdServers
 
-from quorate.cli.local_cluster import START_SECONDS, LocalCluster
+from quorate.local_cluster import START_SECONDS, LocalCluster
 
 from .programs import HOW_TO_GET, Ctl, programs
 

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 
 VERSION: Final = "4.1.5"
 HOW_TO_GET: Final = "PostgreSQL is not installed: run `make peers`"

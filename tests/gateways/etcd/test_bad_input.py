@@ -23,13 +23,13 @@ from tests.gateways.grpc.test_fuzz import conversations
 from tests.gateways.grpc.test_hostile import BROKEN
 from tests.waiting import until
 
-from quorate.cli.local_cluster import LocalCluster, LocalNode
 from quorate.codecs.etcd.messages import MESSAGES
 from quorate.codecs.etcd.services import RPCS
 from quorate.gateways.etcd.services import LASTING_MAX
 from quorate.gateways.grpc import frames
 from quorate.gateways.grpc.frames import PREFACE, frame
 from quorate.gateways.grpc.limits import GrpcLimits
+from quorate.local_cluster import LocalCluster, LocalNode
 
 from .callers import WAYS, GrpcCaller, operation
 from .conftest import serving

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli.local_cluster import LocalNode, Ports, free_ports
+from quorate.local_cluster import LocalNode, Ports, free_ports
 from quorate.platforms.sockets import is_port_free
 
 from .callers import GrpcCaller

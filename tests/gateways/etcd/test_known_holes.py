@@ -13,8 +13,8 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from quorate.cli.local_cluster import LocalCluster
 from quorate.codecs.etcd.messages import MESSAGES
+from quorate.local_cluster import LocalCluster
 
 from .callers import WAYS, Caller, GrpcCaller, operation
 from .conftest import serving

@@ -15,7 +15,7 @@ import pytest
 from tests.engines.etcd_servers import program
 from tests.waiting import until
 
-from quorate.cli.local_cluster import LocalNode, Ports, free_ports
+from quorate.local_cluster import LocalNode, Ports, free_ports
 
 from .programs import Ctl, programs, without_figures
 

@@ -12,7 +12,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from tests.engines.etcd_servers import NEWEST
 from tests.waiting import until
 
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 from .callers import GrpcCaller
 

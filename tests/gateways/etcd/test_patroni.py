@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from quorate import Access, Client, Permission
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 from .patroni import HOW_TO_GET, KEYS, PATIENCE_SECONDS, Member, binaries, hand_over, place, until
 

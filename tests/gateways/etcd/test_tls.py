@@ -12,8 +12,8 @@ import pytest
 import trustme
 from tests.engines.certificates import certificate
 
-from quorate.cli.local_cluster import START_SECONDS, LocalCluster
 from quorate.engines.cluster import ClusterStore
+from quorate.local_cluster import START_SECONDS, LocalCluster
 from quorate.runtime.transport.tls import TlsConfig
 
 from .programs import Ctl, programs

@@ -13,10 +13,10 @@ import grpc
 import pytest
 
 from quorate import Client
-from quorate.cli.local_cluster import START_SECONDS, LocalCluster
 from quorate.codecs.etcd.messages import MESSAGES
 from quorate.codecs.etcd.services import RPCS
 from quorate.gateways.etcd.watch import TOLD_PER_TURN
+from quorate.local_cluster import START_SECONDS, LocalCluster
 
 from .servers import PATIENCE, Asking
 

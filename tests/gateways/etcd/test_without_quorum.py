@@ -12,8 +12,8 @@ from typing import Any
 import grpc
 import pytest
 
-from quorate.cli.local_cluster import LocalCluster
 from quorate.codecs.etcd.messages import MESSAGES
+from quorate.local_cluster import LocalCluster
 
 from .callers import WAYS, GrpcCaller, rpc
 from .conftest import serving

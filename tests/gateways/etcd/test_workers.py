@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from tests.waiting import until
 
-from quorate.cli.local_cluster import LocalNode, Ports, free_ports
 from quorate.codecs.etcd.messages import MESSAGES
 from quorate.codecs.etcd.services import RPCS
+from quorate.local_cluster import LocalNode, Ports, free_ports
 
 from .servers import Asking
 

@@ -13,8 +13,8 @@ import trustme
 from tests.engines.certificates import certificate
 
 import quorate
-from quorate.cli.local_cluster import START_SECONDS, LocalCluster
 from quorate.gateways.s3.access_keys import add_key
+from quorate.local_cluster import START_SECONDS, LocalCluster
 from quorate.store.accounts import Access, Permission
 
 

@@ -16,8 +16,8 @@ from tests.gateways.kafka.wire import Wire, batch, offsets
 from tests.waiting import until
 
 import quorate
-from quorate.cli.local_cluster import START_SECONDS
 from quorate.codecs.kafka.error_codes import ErrorCode
+from quorate.local_cluster import START_SECONDS
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 ANN, ROOT = "\0ann\0ann's password", "\0root\0root's password"

@@ -25,8 +25,8 @@ from tests.gateways.kafka.wire import Wire, batch
 from tests.waiting import until
 
 import quorate
-from quorate.cli.local_cluster import START_SECONDS, LocalCluster, LocalNode
 from quorate.codecs.kafka.error_codes import ErrorCode
+from quorate.local_cluster import START_SECONDS, LocalCluster, LocalNode
 from quorate.streams.coordinator.keys import TRANSACTIONS, UNFINISHED
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]

@@ -15,7 +15,6 @@ from tests.transactions.test_topics import stall_after_writes
 from tests.transactions.working import all_ended, worker
 
 from quorate import AsyncClient, Client
-from quorate.cli.local_cluster import LocalCluster, free_ports
 from quorate.codecs.kafka import batches
 from quorate.errors import (
     ConfigurationError,
@@ -26,6 +25,7 @@ from quorate.errors import (
     UnsupportedByEngine,
 )
 from quorate.ledger.records import KAFKA_TOPIC, TOPIC, Part, PartKind
+from quorate.local_cluster import LocalCluster, free_ports
 from quorate.protocol.commit import PartState
 from quorate.streams.kafka.broker import without_aborted
 

@@ -10,7 +10,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from quorate.cli.local_cluster import LocalCluster, LocalNode
+from quorate.local_cluster import LocalCluster, LocalNode
 
 
 @contextmanager

@@ -18,7 +18,7 @@ from tests.gateways.libsql.hrana import HttpStream, cluster_in, execute, transac
 
 import quorate
 from quorate import Access, Permission
-from quorate.cli.local_cluster import LocalNode
+from quorate.local_cluster import LocalNode
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 PROVIDER = Ed25519PrivateKey.generate()

@@ -16,7 +16,7 @@ from tests.gateways.libsql.hrana import cluster_in
 from tests.waiting import until
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 HERE = Path(__file__).parent

@@ -28,10 +28,10 @@ from tests.gateways.libsql.hrana import (
 from tests.waiting import until
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
 from quorate.gateways.libsql.application import BODIES_BYTES_MAX, SMALL_BODY_BYTES
 from quorate.gateways.libsql.callers import STREAMS_MAX
 from quorate.gateways.libsql.requests import REQUEST_BYTES_MAX
+from quorate.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.system
 NAME = "shop"

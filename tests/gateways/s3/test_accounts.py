@@ -17,7 +17,7 @@ from tests.gateways.s3.test_objects import code_of
 
 import quorate
 from quorate import Access, Credentials, Permission
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 ROOT = Credentials(user="root", password="root's password")

@@ -18,11 +18,11 @@ from tests.gateways.s3.test_objects import code_of
 from tests.waiting import until
 
 import quorate
-from quorate.cli.local_cluster import LocalCluster
 from quorate.drivers.mount.metadata import Owner, after_rename, with_posix, with_time
 from quorate.files.client.tree import Stage, Tree
 from quorate.gateways.s3.expiry import expire
 from quorate.gateways.s3.lifecycle import DAY_MS
+from quorate.local_cluster import LocalCluster
 
 TAG = {"Key": "keep", "Value": "no"}
 IN_A_DAY = {"Expiration": {"Days": 1}}

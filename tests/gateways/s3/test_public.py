@@ -20,9 +20,9 @@ from tests.teams.teams import ROOT, run_as
 
 import quorate
 from quorate import Access, Permission
-from quorate.cli.local_cluster import LocalCluster
 from quorate.gateways.s3.access import Caller
 from quorate.gateways.s3.access_keys import add_key, list_keys
+from quorate.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 DENIED = "AccessDenied"

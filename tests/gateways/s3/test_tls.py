@@ -15,7 +15,7 @@ from tests.engines.certificates import certificate
 from tests.gateways.s3.gateway import client_of
 
 import quorate
-from quorate.cli.local_cluster import START_SECONDS, LocalCluster
+from quorate.local_cluster import START_SECONDS, LocalCluster
 from quorate.runtime.transport.tls import TlsConfig
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]

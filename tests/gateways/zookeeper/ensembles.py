@@ -15,7 +15,7 @@ from tests.engines.zookeeper_servers import JARS, ZooKeeperServers
 from tests.gateways.zookeeper.raw_client import PROBE_SECONDS, Connection, Op, Session, four_letters
 from tests.waiting import until
 
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 TICK_MS = 2000
 STAND_IN = os.environ.get("QUORATE_TEST_ENSEMBLE", "")

@@ -15,7 +15,7 @@ from pathlib import Path
 from tests.engines.zookeeper_servers import JARS
 from tests.gateways.zookeeper.ensembles import spark_home
 
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 
 WAIT_SECONDS = 180
 JAVA = ("java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")

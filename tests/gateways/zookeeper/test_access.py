@@ -17,7 +17,7 @@ from tests.gateways.zookeeper.raw_client import OPEN, Connection, Op, Session, f
 from tests.waiting import until
 
 from quorate import Client
-from quorate.cli.local_cluster import LOG
+from quorate.local_cluster import LOG
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 

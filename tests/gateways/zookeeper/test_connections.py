@@ -18,7 +18,7 @@ from tests.gateways.zookeeper.raw_client import OPEN, Connection, Op, Session, e
 from tests.waiting import until
 
 from quorate import Client
-from quorate.cli.local_cluster import LOG
+from quorate.local_cluster import LOG
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 MIB = 1024 * 1024

@@ -13,8 +13,8 @@ import pytest
 from tests.gateways.kafka.wire import Wire
 
 from quorate import Access, AsyncClient, Client, Credentials, InvalidRequest, Permission
-from quorate.cli import topic as command
-from quorate.cli.local_cluster import LocalCluster
+from quorate.cli.data import topic as command
+from quorate.local_cluster import LocalCluster
 from quorate.streams.offsets import members_prefix, offset_key
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]

@@ -21,7 +21,7 @@ from typing import ClassVar, Final
 from tests.sorting.processes import descendants
 from tests.waiting import has_ended, until
 
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 
 HOW_TO_GET: Final = "the database servers are not installed: run `make peers`"
 MARIADBD: Final = shutil.which("mariadbd") or shutil.which("mariadbd", path="/usr/sbin")

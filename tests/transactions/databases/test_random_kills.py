@@ -19,7 +19,7 @@ from tests.transactions.databases.transferring import ACCOUNTS
 from tests.transactions.ending import end_unfinished
 
 from quorate import AsyncClient, Client
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 TRANSFERS = 1_000
 

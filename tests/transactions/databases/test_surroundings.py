@@ -19,7 +19,6 @@ from tests.transactions.working import left_by_the_dead
 from tests.waiting import until
 
 from quorate import AsyncClient, Client
-from quorate.cli.local_cluster import LocalCluster
 from quorate.errors import (
     BranchLost,
     BranchRefused,
@@ -29,6 +28,7 @@ from quorate.errors import (
 )
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import Part, PartKind
+from quorate.local_cluster import LocalCluster
 from quorate.protocol.commit import PartState, Phase
 from quorate.transactions import Retry, transaction
 from quorate.transactions.coordination import coordinator

@@ -24,7 +24,7 @@ from tests.transactions.databases.servers import MariaDb, PgBouncer, PostgreSql,
 from tests.waiting import until
 
 from quorate import Client
-from quorate.cli.local_cluster import LocalCluster, free_ports
+from quorate.local_cluster import LocalCluster, free_ports
 
 MODULE = "tests.transactions.deployments.bank"
 ACCOUNTS = 2

@@ -38,7 +38,7 @@ from quorate.runtime.real.network import OpenedNetwork
 from quorate.runtime.transport.address import join_address, split_address
 from quorate.runtime.transport.tls import TlsFiles
 
-WORKER: Final = (sys.executable, "-m", "quorate.cli.gateway_worker")
+WORKER: Final = (sys.executable, "-m", "quorate.cli.cluster.gateway_worker")
 FIRST_PAUSE_SECONDS: Final = 0.1
 LARGEST_PAUSE_SECONDS: Final = 5.0
 """The pause before a worker is restarted doubles each time, between these two."""

@@ -18,7 +18,7 @@ from quorate.sorting.files.workspace import MANIFEST, Destination
 
 if TYPE_CHECKING:
     from quorate.client import Client
-    from quorate.client.sync_files import SyncFileReader, SyncFiles, SyncFileWriter
+    from quorate.client.generated.sync_files import SyncFileReader, SyncFiles, SyncFileWriter
 
 ADDRESS: Final = "quorate://"
 """How the addresses of files begin for callers."""

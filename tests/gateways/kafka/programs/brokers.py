@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 from tests.engines.kafka_servers import KafkaServers
 
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 STAND_IN = os.environ.get("QUORATE_TEST_BROKERS", "")
 

@@ -11,7 +11,7 @@ from tests.engines.kafka_servers import SMALL, java, write_properties
 from tests.gateways.kafka.programs.observer import numbered
 from tests.gateways.zookeeper.programs import Program
 
-from quorate.cli.local_cluster import free_ports
+from quorate.local_cluster import free_ports
 
 pytestmark = [pytest.mark.system, pytest.mark.soak, pytest.mark.timeout(900)]
 

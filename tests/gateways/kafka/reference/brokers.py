@@ -17,7 +17,7 @@ from tests.waiting import until
 
 import quorate
 from quorate import Access, Permission
-from quorate.cli.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster
 
 USERS = ("root", "ann")
 RIGHTS = {"rw-": Access.READ_WRITE, "r-": Access.READ, "w-": Access.WRITE}

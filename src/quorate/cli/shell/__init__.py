@@ -1,0 +1,1 @@
+"""The commands that `quorate --help` lists under "Set up your shell"."""
