@@ -3,6 +3,9 @@
 `python tools/command_reference.py` rewrites the parts of the page between `BEGIN` and `END`, and
 gives each command a section. The text after such a part is written by hand, and is kept. With
 `--check` it writes nothing, and fails if the page is out of date.
+
+The page says each thing once. An option is described where it first appears, and a command that has
+a guide leaves its long explanations to that guide and to `--help`.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ import argparse
 import re
 import sys
 import textwrap
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib import import_module
 from pathlib import Path
@@ -27,7 +30,43 @@ END: Final = "<!-- end -->"
 TITLE: Final = "# The command line"
 SHARED: Final = "## Options and exit codes of all commands"
 DEFAULT: Final = re.compile(r" ?\(default: ([^()]*)\)$")
-OBVIOUS: Final = re.compile(r"the (\w+|access key|file to \w+|part's number)")
+OBVIOUS: Final = re.compile(
+    r"(the|a) (\w+|\w+'s (id|name|number|directory)|access key|(file|directory) to [\w ]+)"
+)
+EXIT_CODE: Final = re.compile(r"[Ee]xits? (with|code)")
+REMARK_WORDS_MAX: Final = 20
+"""Of a command with a guide, the page keeps the summary, exit codes, and remarks of this length."""
+GUIDES: Final = {
+    "status": "[data health](../how-to/health.md)",
+    "gossip": "[gossip](../how-to/members.md)",
+    "ring": "[data placement](../how-to/ring.md)",
+    "copies": "[replication](../how-to/ring.md#the-number-of-copies)",
+    "monitoring": "[monitoring](../how-to/production.md#4-monitor-it)",
+    "map": "[maps](../how-to/maps.md) and [map backups](../how-to/snapshots.md)",
+    "files": "[files](../how-to/files.md)",
+    "mount": "[mounts](../how-to/mount.md)",
+    "sql": "[databases](../how-to/database.md)",
+    "database": "[databases](../how-to/database.md)",
+    "topic": "[topics](../how-to/streams.md)",
+    "worker": "[workers](../how-to/tasks.md#run-workers)",
+    "task": "[tasks](../how-to/tasks.md)",
+    "transaction": "[transaction workers](../how-to/transaction-workers.md)",
+    "certs": "[certificates](../how-to/certificates.md)",
+    "backup": "[backups](../how-to/backup.md)",
+    "snapshot": "[snapshots](../how-to/snapshots.md)",
+    "migrate": "[migration](../how-to/migrate.md)",
+    "owner": "[handovers](../how-to/handover.md)",
+    "recover": "[recovery](../how-to/recovery.md#recover-from-a-lost-majority)",
+    "sort": "[sorting](../how-to/sort.md)",
+    "sort-check": "[the output of a sort](../how-to/sort.md#the-output)",
+    "cap": "[network partitions](../how-to/cap.md)",
+    "simulate": "[simulation](../how-to/simulate.md)",
+}
+ONLY_NAMED: Final = {
+    "serve": (r"--(?!config\b)", "These options override the [settings](configuration.md)"),
+    "migrate": (r"--(source|target)-tls-", "Each side has its own TLS options"),
+}
+"""By command: a pattern for options that are described elsewhere, and the words that list them."""
 CODE: Final = re.compile(
     r"""`[^`]*`
     | docs/\S+\.md
@@ -51,9 +90,9 @@ class Argument(NamedTuple):
         """The first name of an option. It is empty for a positional argument."""
         return found[0] if (found := re.match(r"`-[^`]*`", self.names)) else ""
 
-    def item(self, scope: str = "") -> str:
+    def item(self, scope: str = "all") -> str:
         """Return its item in a list. `scope` says which subcommands have it."""
-        where = f" ({scope})" if scope not in ("", "all") else ""
+        where = "" if scope == "all" else f" ({scope})"
         default = f" (default: {self.default})" if self.default else ""
         return f"- {self.names}{where}: {self.meaning}{default}"
 
@@ -103,61 +142,94 @@ def _sections() -> Iterator[tuple[str, Iterable[str]]]:
 
 def _command(parser: argparse.ArgumentParser, places: dict[Argument, str]) -> Iterator[str]:
     """Yield the paragraphs of a command. `places` links to the options described earlier."""
-    if _usage(parser) != parser.prog:
-        yield f"    {_usage(parser)}"
-    for paragraph in (parser.description or "").strip().split("\n\n"):
-        has_columns = "  " in paragraph
-        yield textwrap.indent(paragraph, "    ") if has_columns else _markdown(paragraph)
+    command = parser.prog.removeprefix("quorate ")
+    if (usage := _usage(parser)) not in (parser.prog, f"{parser.prog} COMMAND"):
+        yield f"    {usage}"
+    guide = GUIDES.get(command, "")
+    if guide:
+        yield f"{_wrapped(_summary(parser))}\nSee {guide}."
+    else:
+        for paragraph in (parser.description or "").strip().split("\n\n"):
+            has_columns = "  " in paragraph
+            yield textwrap.indent(paragraph, "    ") if has_columns else _markdown(paragraph)
     inner = _subcommands(parser)
     users: dict[Argument, list[str]] = defaultdict(list)
     for name, each in {parser.prog: parser, **inner}.items():
         for argument in _arguments(each):
             users[argument].append(f"`{name}`")
     own = [each for each in users if each not in places]
-    scopes = {argument: _scope(names, list(inner)) for argument, names in users.items()}
+    subcommands = [f"`{name}`" for name in inner]
+    pattern, introduction = ONLY_NAMED.get(command, ("(?!)", ""))
+    named = [each for each in own if re.match(f"`{pattern}", each.flag)]
 
     def only_of(name: str) -> list[str]:
-        return [each.item() for each in _merged(e for e in own if users[e] == [f"`{name}`"])]
+        return [each.item() for each in own if users[each] == [f"`{name}`"] and each not in named]
 
     yield "\n".join(only_of(parser.prog))
+    if named:
+        yield _wrapped(f"{introduction}: {', '.join(each.flag for each in named)}.")
     if inner and only_of(parser.prog):
         yield "Subcommands:"
     lines = []
     for name, each in inner.items():
-        about = " ".join(_markdown(each.description or "").split())
-        lines.append(f"- **`{_usage(each).removeprefix(f'{parser.prog} ')}`**: {about}")
+        about = _summary(each) if guide else _markdown(each.description or "")
+        usage = _usage(each).removeprefix(f"{parser.prog} ")
+        lines.append(f"- **`{usage}`**: {' '.join(about.split())}")
         lines += [f"    {item}" for item in only_of(name)]
     yield "\n".join(lines)
-    if common := [each.item(scopes[each]) for each in own if len(users[each]) > 1]:
-        yield "Common arguments:"
-        yield "\n".join(common)
-    yield from _repeated({each: scopes[each] for each in users if each not in own}, places)
+    yield from _common({e: _some_of(users[e], subcommands) for e in own if len(users[e]) > 1})
+    earlier = {each: names for each, names in users.items() if each not in own}
+    yield "\n".join(_repeated(earlier, subcommands, places))
     link = f"As for [`{parser.prog}`](#{parser.prog.replace(' ', '-')})"
     places.update({each: link for each in own if each.flag})
 
 
-def _merged(arguments: Iterable[Argument]) -> Iterator[Argument]:
-    """Yield the arguments. Those with the same help, such as for source and target, become one."""
-    names: dict[tuple[str, str], list[str]] = defaultdict(list)
-    for each in arguments:
-        names[each.default, each.meaning].append(each.names)
-    for (default, meaning), same in names.items():
-        yield Argument(" and ".join(same), default, meaning)
+def _summary(parser: argparse.ArgumentParser) -> str:
+    """Return a command's description without its long explanations."""
+    summary, _, rest = (parser.description or "").strip().partition("\n\n")
+    remarks = re.split(r"(?<=\.)\s+", rest)
+    if len(rest.split()) > REMARK_WORDS_MAX:
+        remarks = [each for each in remarks if EXIT_CODE.search(each)]
+    return _markdown(" ".join([summary, *remarks]).strip())
 
 
-def _repeated(scopes: Mapping[Argument, str], places: Mapping[Argument, str]) -> Iterator[str]:
-    """Yield a paragraph for each place that explains some of these options."""
+def _wrapped(text: str) -> str:
+    return textwrap.fill(text, 130, break_long_words=False, break_on_hyphens=False)
+
+
+def _common(scopes: Mapping[Argument, str]) -> Iterator[str]:
+    """Yield the lists of arguments that several subcommands have. `scopes` names those."""
+    counts = Counter(scopes.values())
+    listed_apart = [scope for scope, count in counts.items() if count > 2 and scope != "all"]
+    for scope in listed_apart:
+        yield f"For {scope}:"
+        yield "\n".join(each.item() for each in scopes if scopes[each] == scope)
+    if others := [each.item(scope) for each, scope in scopes.items() if scope not in listed_apart]:
+        yield "Common arguments:"
+        yield "\n".join(others)
+
+
+def _repeated(
+    users: Mapping[Argument, list[str]], subcommands: Sequence[str], places: Mapping[Argument, str]
+) -> Iterator[str]:
+    """Yield a sentence for each place that explains some of these options."""
     flags: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
-    for argument, scope in scopes.items():
-        flags[places[argument]][scope].append(argument.flag)
-    for place, by_scope in flags.items():
+    for argument, names in users.items():
+        for name in names:
+            flags[places[argument]][name].append(argument.flag)
+    for place, by_user in flags.items():
         every = [each.flag for each, where in places.items() if where == place]
-        lists = (
-            (_some_of(names, every) if len(by_scope) == 1 else ", ".join(names))
-            + (f" (subcommands: {scope})" if scope not in ("", "all") else "")
-            for scope, names in by_scope.items()
-        )
+        scopes: dict[str, list[str]] = defaultdict(list)
+        for name, some in by_user.items():
+            scopes[_some_of(some, every)].append(name)
+        lists = (some + _where(names, subcommands) for some, names in scopes.items())
         yield f"{place}: {'; '.join(lists)}."
+
+
+def _where(names: Sequence[str], subcommands: Sequence[str]) -> str:
+    """Return a remark on which subcommands are meant, unless all are."""
+    scope = _some_of(names, subcommands) if subcommands else "all"
+    return "" if scope == "all" else f" (for {scope})".replace("for all but", "except for")
 
 
 def _some_of(names: Sequence[str], every: Sequence[str]) -> str:
@@ -166,13 +238,6 @@ def _some_of(names: Sequence[str], every: Sequence[str]) -> str:
     if len(others) * 2 >= len(names):
         return ", ".join(names)
     return f"all but {', '.join(others)}" if others else "all"
-
-
-def _scope(names: Sequence[str], subcommands: Sequence[str]) -> str:
-    """Return which subcommands have an argument."""
-    if not subcommands:
-        return ""
-    return _some_of(names, [f"`{name}`" for name in subcommands])
 
 
 def _actions(parser: argparse.ArgumentParser) -> list[argparse.Action]:
@@ -223,13 +288,13 @@ def _arguments(parser: argparse.ArgumentParser) -> Iterator[Argument]:
         elif action.nargs != 0 and action.default not in (None, 0, [], [""], argparse.SUPPRESS):
             default = str(action.default).removesuffix(".0")
         meaning = _markdown(meaning) or "optional"
+        choices = f"`{'|'.join(action.choices)}`" if action.choices else ""
         if action.option_strings:
             flags = ", ".join(f"`{each}`" for each in action.option_strings)
-            names = f"{flags} {_markdown(_value(action))}".strip()
+            names = f"{flags} {choices or _markdown(_value(action))}".strip()
         else:
             names = f"`{_value(action).strip('[].')}`"
-        if action.choices and names.strip("`") not in action.choices:
-            meaning += f". One of {', '.join(f'`{each}`' for each in action.choices)}"
+            meaning += f" ({choices})" if choices not in ("", names) else ""
         yield Argument(names, _markdown(default), meaning)
 
 

@@ -30,7 +30,7 @@ def build_parser() -> argparse.ArgumentParser:
         "copies", type=int, help="the number of copies; 0 uses the cluster's setting"
     )
     _add_files(commands)
-    about = "compare all replicas with the leader, and replace those that differ"
+    about = "compare all replicas, and replace those that differ from the majority"
     _add(commands, "check", about, "shop", default="all")
     about = "recover a database that has lost its majority, from the best remaining replica"
     _add(commands, "recover", about, "shop --force").add_argument(
@@ -59,7 +59,7 @@ def _add(
 def _add_files(commands: Commands) -> None:
     about = "load a SQLite file into a new database, or load every file in a directory"
     loading = _add(commands, "load", about, "shop old.db", default="one for each file")
-    loading.add_argument("load", metavar="file", help="a SQLite file, or a directory")
+    loading.add_argument("load", metavar="FILE", help="a SQLite file, or a directory")
     loading.add_argument(
         "--replace",
         action="store_true",
@@ -67,7 +67,7 @@ def _add_files(commands: Commands) -> None:
     )
     about = "write a database to a SQLite file; for backups, see quorate backup"
     saving = _add(commands, "save", about, "shop shop.db", default="all, into a directory")
-    saving.add_argument("save", metavar="file", help="a SQLite file, or a directory")
+    saving.add_argument("save", metavar="FILE", help="a SQLite file, or a directory")
     saving.add_argument(
         "--stale",
         action="store_true",

@@ -80,9 +80,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--only-tasks", action="store_true", help="leave plans and transactions to other workers"
     )
-    parser.add_argument(
-        "--log-level", choices=LEVELS, default="info", help="`info` logs each task (default)"
-    )
+    parser.add_argument("--log-level", choices=LEVELS, default="info", help="`info` logs each task")
     add_cluster(parser)
     add_timeout(parser)
     return parser
