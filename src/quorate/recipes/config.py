@@ -58,7 +58,10 @@ class Config(Generic[Value]):
         return self._version(await self._store.get(self._key, revision=revision))
 
     async def set(self, value: Value) -> int:
-        """Write a value unconditionally, and return the revision."""
+        """Write a value unconditionally, and return the revision.
+
+        A value that has the wrong type, or would not survive JSON encoding, is rejected.
+        """
         return await self._store.put(self._key, self._encode(value))
 
     async def update(self, change: Callable[[Value], Value | Awaitable[Value]]) -> Version[Value]:
@@ -77,7 +80,7 @@ class Config(Generic[Value]):
                 return Version(value, result.revision)
 
     async def roll_back(self, revision: int) -> Version[Value]:
-        """Write the value of an older revision again."""
+        """Write the value of an older revision again. Revision 0 is the default value."""
         past = await self.at(revision)
         return Version(past.value, await self.set(past.value))
 

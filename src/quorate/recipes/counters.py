@@ -185,7 +185,9 @@ class _Reservation(NamedTuple):
 class RateLimiter:
     """Allows `rate` tokens per second on average, and at most `burst` at once.
 
-    The limit is for all clients together.
+    The limit is for all clients together, and a rejected request takes no tokens. Except on
+    ZooKeeper, an idle limiter's keys expire after its bucket is full, in about a minute for most
+    rates.
     """
 
     def __init__(self, workshop: ClaimContext, name: str, rate: float, burst: int = 1) -> None:

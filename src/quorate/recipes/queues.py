@@ -10,7 +10,8 @@ was taken too often is set aside, so that the others get their turn. The key `<w
 says how long an element waits after a failure. Both end with the element's lease. Where they can't
 (missing rights, workers of older releases), the next worker deletes them.
 
-Idle workers stand in line under `<name>/workers/`, and only the first one watches for elements.
+Idle workers stand in line under `<name>/workers/`, and only the first one watches for elements. A
+worker that may not write there watches by itself.
 """
 
 from __future__ import annotations
@@ -161,7 +162,7 @@ class Queue:
     An element is set aside after `tries` workers have failed or died on it (see `failed`); 0 means
     never. After its first failure, an element is available again immediately. After the second, it
     is delayed by `backoff` seconds, and the delay then doubles each time, up to 100 times
-    `backoff`.
+    `backoff`. The workers measure it with their wall clocks, and 0 disables it.
     """
 
     def __init__(

@@ -144,7 +144,9 @@ class SyncLatch(Blocking[Latch]):
 class SyncRateLimiter(Blocking[RateLimiter]):
     """Allows `rate` tokens per second on average, and at most `burst` at once.
 
-    The limit is for all clients together.
+    The limit is for all clients together, and a rejected request takes no tokens. Except on
+    ZooKeeper, an idle limiter's keys expire after its bucket is full, in about a minute for most
+    rates.
     """
 
     def try_acquire(self, tokens: int = 1) -> bool:
@@ -212,7 +214,7 @@ class SyncQueue(Blocking[Queue]):
     An element is set aside after `tries` workers have failed or died on it (see `failed`); 0 means
     never. After its first failure, an element is available again immediately. After the second, it
     is delayed by `backoff` seconds, and the delay then doubles each time, up to 100 times
-    `backoff`.
+    `backoff`. The workers measure it with their wall clocks, and 0 disables it.
     """
 
     def put(self, value: bytes | str, *, priority: int = PRIORITY, lease: int = 0) -> None:
@@ -338,7 +340,10 @@ class SyncConfig(Blocking[Config[Value]], Generic[Value]):
         return self._portal.call(lambda: self._wrapped.at(revision))
 
     def set(self, value: Value) -> int:
-        """Write a value unconditionally, and return the revision."""
+        """Write a value unconditionally, and return the revision.
+
+        A value that has the wrong type, or would not survive JSON encoding, is rejected.
+        """
         return self._portal.call(lambda: self._wrapped.set(value), goes_on=True)
 
     def update(self, change: Callable[[Value], Value | Awaitable[Value]]) -> Version[Value]:
@@ -349,7 +354,7 @@ class SyncConfig(Blocking[Config[Value]], Generic[Value]):
         return self._portal.call(lambda: self._wrapped.update(change), goes_on=True)
 
     def roll_back(self, revision: int) -> Version[Value]:
-        """Write the value of an older revision again."""
+        """Write the value of an older revision again. Revision 0 is the default value."""
         return self._portal.call(lambda: self._wrapped.roll_back(revision), goes_on=True)
 
     def watch(self, *, timeout: float | None = None) -> Iterator[Version[Value]]:
