@@ -60,7 +60,7 @@ def _take_out(letters: list[Letter], letter: Letter) -> None:
 
 
 def sync(scene: Scene, words: Words) -> None:
-    """`sync N [COUNT]`: the node's disk finishes its oldest jobs, or all that it has now."""
+    """`sync N [COUNT]`: the disk finishes its oldest jobs (appends, snapshot I/O), or all."""
     node = scene.running(words[0])
     count = int(words[1]) if len(words) > 1 else len(node.jobs)
     if not 0 < count <= len(node.jobs):
@@ -111,7 +111,7 @@ def settle(scene: Scene, words: Words) -> None:
 
 
 def elect(scene: Scene, words: Words) -> None:
-    """`elect N [N...]`: the first campaigns, and the world (or these nodes) settles."""
+    """`elect N [N...]`: the first campaigns, all (or these) nodes settle, and it must lead."""
     campaign(scene, words[:1])
     settle(scene, words if len(words) > 1 else [])
     if not scene.node(words[0]).raft.ready:
