@@ -201,6 +201,11 @@ class _Typed(_Keyed, frozen=True):
 class Parquet(_Typed, frozen=True, tag="parquet"):
     """Parquet files, sorted by some of their columns. All files must have the same columns.
 
+    The output keeps the schema, the metadata and the first file's compression. A column stays
+    required only if all files require it. Categories are sorted by value, and become plain values
+    if they exceed 1 MiB, or are too many for their index type. Ordered ones stay ordered if the
+    files together determine a single order.
+
     `microseconds` is set if times of the old type INT96 don't fit into nanoseconds.
     """
 

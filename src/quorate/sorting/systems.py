@@ -1,7 +1,7 @@
 """Runs the tasks of a sort on Dask, Ray or Spark.
 
 Each system only has to call one function, `run_task`, on its workers. These must see the files of
-the sort at the same paths as the caller.
+the sort at the same paths as the caller. They find `run_task` by its import path, so keep that.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The store keeps neither: all writers in a directory would conflict at its entry. So a directory is
 read once, and then watched. After a time without a watch, only what has changed is read.
+Without a watch, a move is noticed at the next call, and the time of a directory with more than
+`COUNTED_MAX` names only follows their number.
 """
 
 from __future__ import annotations

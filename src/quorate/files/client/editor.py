@@ -87,7 +87,10 @@ class Access(NamedTuple):
     permit: Callable[[Path], Awaitable[Permit]]
     holds: Holds
     keeps_copies: bool = False
-    """Whether editors keep what they send until it is published, and so outlive their permits."""
+    """Whether editors keep what they send until it is published, and so outlive their permits.
+
+    They then upload it again under a new id. Slices name extents by position, so they stay valid.
+    """
 
 
 class _StaleError(Exception):

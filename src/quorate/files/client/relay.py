@@ -1,4 +1,9 @@
-"""Lets a chunk cross a thin link once: one node gets each piece, and the others take it there."""
+"""Lets a chunk cross a thin link once: one node gets each piece, and the others take it there.
+
+The first piece goes to each node directly. After that, the fastest node gets a `SharePiece`, and
+the others a `TakePiece` with only the checksums. Each node checks permissions and checksums and
+answers the client, as for any piece. If one can't get the bytes in time, the rest is sent directly.
+"""
 
 from __future__ import annotations
 

@@ -239,6 +239,10 @@ class Topic(Generic[Value]):
         database no longer has the changes since then, all rows are appended again. Without `wait`,
         it returns once it has caught up, and in any case after `timeout` seconds. Raises
         InvalidRequest unless the table exists and has a primary key.
+
+        Generated columns are left out. Blobs become Base64, and infinite numbers "Infinity" and
+        "-Infinity". Keys are compared as JSON, so 1 and 1.0 differ, while a blob equals its Base64
+        text. A compacted topic rejects a second table, and two rows with the same NULL key.
         """
         if not hasattr(database, "poll_changes"):
             raise InvalidRequest(

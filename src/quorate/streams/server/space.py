@@ -1,8 +1,8 @@
 """Stops producers before they fill a disk, so that everything else has space to go on.
 
 A node with little room tells the others. A full one is treated like a dead one: while the others
-are a majority with room, it does not lead and takes no entries. Without such a majority, the leader
-takes no batches.
+are a majority with room, it does not lead and takes no entries. Without such a majority, the
+leader takes no batches, but still commits trims and deletions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The file `state` of a shard's copy: the machine at a position of the log, and the segments."""
+"""The file `state` of a shard's copy: the machine at a position of the log, and the segments.
+
+It has the magic bytes, the format, a CRC32C, and a body in MessagePack.
+"""
 
 from __future__ import annotations
 
