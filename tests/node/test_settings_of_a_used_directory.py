@@ -59,7 +59,7 @@ def test_a_node_whose_peers_differ_is_refused_with_the_reason_until_they_are_cor
             async with running(tmp_path, "b", second, f"a=127.0.0.1:{wrong}", peers[1]):
                 await until(lambda: "started with the same peers" in caplog.text)
                 # The node that refuses says so before the other one has its answer.
-                await until(lambda: "no link to node" in caplog.text)
+                await until(lambda: "can't connect to node" in caplog.text)
                 assert not node.status(0).leader
             async with running(tmp_path, "b", second, *peers):
                 await until(lambda: node.status(0).leader)

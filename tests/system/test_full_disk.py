@@ -152,7 +152,7 @@ def test_a_node_without_room_for_its_snapshot_goes_on(on_small_disk: Make) -> No
             small_disks.fill(small.directory)
             for _ in range(70):
                 await client.kv.put("small", "x")
-            await until(lambda: told(small, "no snapshot was taken"))
+            await until(lambda: told(small, "can't take a snapshot"))
             await fill(client, written, 20)
             await until(lambda: full(small))
             make_room(small)
@@ -182,7 +182,7 @@ def test_a_node_without_room_for_the_leaders_snapshot_waits_for_it(on_small_disk
 
             await until(only_a_snapshot_helps)
             small.start(*entries)
-            await until(lambda: told(small, "no snapshot was received"))
+            await until(lambda: told(small, "can't store the leader's snapshot"))
             make_room(small)
             await same_state(cluster)
             assert await healthy(small)

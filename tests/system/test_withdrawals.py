@@ -113,7 +113,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     made = Server(tmp_path_factory.mktemp("ports"))
     made.node.start(*options_of(made.tls), "--http-tls=mutual", "--gateway-workers=1")
     try:
-        wait_until(lambda: logged(made.node, "a gateway worker serves"))
+        wait_until(lambda: logged(made.node, "a gateway worker is listening"))
         for port in PORTS:  # gateways load when their first client comes
             made.connect(port, made.tls.client_context()).close()
         yield made

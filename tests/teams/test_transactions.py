@@ -224,7 +224,7 @@ def test_a_teams_worker_runs_its_own_plans_and_ignores_the_others(
     red.run(run)
     assert [root.transactions.cancel(f"{blue.name}/{number}") for number in range(2)] == [True] * 2
     blue.run(lambda client: end_unfinished(client, ()))
-    assert "taken over later" not in caplog.text
+    assert "can't take over" not in caplog.text
 
 
 def test_the_machine_reads_the_format_that_clients_write() -> None:

@@ -120,7 +120,7 @@ def test_plans_of_other_workers_do_not_make_a_new_one_cost_more(
             foreign = Part(PartKind.CALL, PartState.PLANNED, action="math:foreign")
             await write_many(client, count, foreign, Transaction(Phase.OPEN, planned=True))
             await client.kv.put(WAKE, b"")  # as earlier releases announce a plan
-            await eventually(lambda: caplog.text.count("is left to other workers") == count)
+            await eventually(lambda: caplog.text.count("leaves it to other workers") == count)
             costs = count_reads(working, monkeypatch)
             started = await client.transactions.start(plan_of(notes, 1), here=False)
             await client.transactions.result(started)

@@ -72,7 +72,7 @@ def test_a_person_sees_why_it_is_parked_and_lets_it_go_on(store: str, tmp_path: 
         until(lambda: (tmp_path / "room").read_text() == "cancelled")
         until(lambda: command(store, "list") == "")
         worker.terminate()
-        assert b"'trip/1' has ended: it was undone" in worker.communicate()[1]
+        assert b"'trip/1' was undone" in worker.communicate()[1]
     assert worker.returncode == 143
     assert "trip/1  undone: ValueError: no" in command(store, "list", "--finished")
     assert "inn:book" in command(store, "show", listed["id"][:8])

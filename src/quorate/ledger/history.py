@@ -150,7 +150,9 @@ async def delete_expired(store: Store, now_ms: int) -> None:
             store, transaction_keys.ENDED, legacy.ended_key(now_ms - NAMED_KEPT_MS, "")
         )
     except QuorateError as error:
-        logger.info("old transactions are deleted later: %s", error)
+        logger.info(
+            "can't delete the records of old transactions, and will try again later: %s", error
+        )
 
 
 async def _delete_range(store: Store, start: bytes, end: bytes) -> None:

@@ -346,7 +346,7 @@ class Assembly:
 
     def _on_trouble(self, sender: int, trouble: str) -> None:
         self.context.throttled.warning(
-            f"messages of {self.peers.participation.named(sender)} {trouble}"
+            f"messages from {self.peers.participation.named(sender)} {trouble}"
         )
 
     def _on_client_lost(self, connection: Connection) -> None:

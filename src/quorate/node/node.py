@@ -99,7 +99,7 @@ class Node:
             await self._close()
             raise
         self._parts.peers.participation.begin()
-        logger.info("%s serves %s", self.config.name, self.config.address)
+        logger.info("%s is listening on %s", self.config.name, self.config.address)
 
     async def stop(self) -> None:
         """Transfer leadership if this node leads, and stop."""
@@ -161,7 +161,9 @@ class Node:
 
     def _fail(self, error: BaseException) -> None:
         if not self.failed.done():
-            logger.critical("%s stops: %s", self.config.name, error, exc_info=error)
+            logger.critical(
+                "%s is stopping after a fatal error: %s", self.config.name, error, exc_info=error
+            )
             self._store.stop()
             self.failed.set_result(error)
 

@@ -61,7 +61,7 @@ class StoreReplica:
             context.ports.files,
             f"{context.config.data_dir}/{data_directory.HISTORY}",
             on_unwritten=lambda error: context.throttled.warning(
-                f"old versions stay in memory: {error}"
+                f"can't move old versions of keys to disk, so they stay in memory: {error}"
             ),
             on_lost=context.fail,
             write_bytes=min(WRITE_BYTES, history_bytes),

@@ -362,7 +362,7 @@ class Claim(abc.ABC):
         """It is no error, since another task may release that hold, or it may have been dropped."""
         if isinstance(hold, HeldLock) and tenure_of(hold).caller == caller:
             logger.warning(
-                "the caller waits for %s, which it holds through another lock object: call "
+                "the caller is waiting for %s, which it holds through another lock object: call "
                 "release() on that object, or on its hold",
                 self._title,
             )

@@ -102,7 +102,7 @@ class Membership:
         """Join again after each loss."""
         while True:
             await self._own.wait_lost()
-            logger.warning("the membership %s was lost, and will join again", self.id)
+            logger.warning("the member %s lost its membership, and is rejoining its group", self.id)
             while not self._own.proven:
                 try:
                     self._token = await self._own.restore(self._data)

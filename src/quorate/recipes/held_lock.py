@@ -265,8 +265,8 @@ class Tenure:
 
         if lease.proven:
             logger.warning(
-                "%s was not released, and the program no longer refers to it: others get it after "
-                "its ttl",
+                "%s was not released before its last reference was dropped: others can take it "
+                "after its ttl",
                 self.title,
             )
         with suppress(RuntimeError):  # the event loop has been closed

@@ -414,7 +414,10 @@ class LeaseKeeper:
                     await self._put_missing_first(lease, holds)
                 await asyncio.gather(*map(self._look_at, holds[:CHECKED_KEYS_MAX]))
         except TimeoutError:
-            logger.info("the store did not answer in time whether all locks still exist")
+            logger.info(
+                "checking this client's locks timed out; the check continues after the next lease "
+                "renewal"
+            )
         following = (*(hold.key for hold in holds[CHECKED_KEYS_MAX:]), *lease.holds)
         return dict.fromkeys(following)
 

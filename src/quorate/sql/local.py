@@ -272,7 +272,8 @@ class Databases:
         service = self._services.get(name)
         if service is None:
             group = self._groups.get(name) or self._groups.setdefault(name, next(self._numbers))
-            service = self._services[name] = open_local(self._path(group), ports, _report, group)
+            report = partial(_report, name)
+            service = self._services[name] = open_local(self._path(group), ports, report, group)
         return service
 
     def _delete(self, name: str) -> None:
@@ -451,5 +452,7 @@ class LocalStreamLink(StreamLink):
         self._router.left(self)
 
 
-def _report(error: BaseException) -> None:
-    logger.error("a database in memory can't be used any more", exc_info=error)
+def _report(name: str, error: BaseException) -> None:
+    logger.error(
+        "the in-memory database %r has failed, and can't be used any more", name, exc_info=error
+    )

@@ -86,7 +86,10 @@ class StoreClock:
         self._was_told = told is not None
         own = self._clock.wall() // MILLISECOND
         if told is None and self._last is None:
-            logger.warning("the store's servers don't tell their time: ages go by this machine's")
+            logger.warning(
+                "can't get the time from the store's servers, so expiry depends on this machine's "
+                "clock: keep it synchronized"
+            )
         # The answer is up to a round trip old. Within that, a correct clock here is more exact.
         slack = (self._clock.monotonic() - began) // MILLISECOND + self._resolution_ms
         earliest, latest = (min(max(own, each), each + slack) for each in told or (own, own))

@@ -112,7 +112,9 @@ class Schedules:
             starting = start.operations(self._keys, schedule.last_task, now)
         following = replace(schedule, next_ms=_next_after(schedule, now))
         if await self._replace(name, found, following, when, starting) and not starting:
-            logger.warning("the schedule %s skips a tick: its last task has not finished", name)
+            logger.warning(
+                "the schedule %s skipped a tick, because its last task has not finished", name
+            )
 
     async def _replace(
         self,

@@ -697,7 +697,8 @@ class DistributedTransaction:
         if is_any_open():
             self._enlistments.has_commit_hooks = False
             logger.error(
-                "the commit hooks of the transaction %s are not run: a database has not committed",
+                "skipped the commit hooks of transaction %s, because one of its databases has not "
+                "committed",
                 self._ledger.shown,
             )
 

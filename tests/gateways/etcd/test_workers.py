@@ -65,7 +65,7 @@ def lives(node: LocalNode) -> bool:
 @pytest.mark.soak
 def test_they_take_connections_while_the_node_stands_still(node: LocalNode) -> None:
     log = node.directory / "log.jsonl"
-    until(lambda: log.read_text().count("a gateway worker serves") == WORKERS)
+    until(lambda: log.read_text().count("a gateway worker is listening") == WORKERS)
     os.kill(node.pid, signal.SIGSTOP)
     assert all(lives(node) for _ in range(5))
 

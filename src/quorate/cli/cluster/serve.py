@@ -350,7 +350,11 @@ def _end_by_force_after(seconds: float, code: int) -> None:
     """
 
     def end() -> None:
-        logging.getLogger("quorate").warning("ended after %g s without a clean stop", seconds)
+        logging.getLogger("quorate").warning(
+            "the node did not stop within %g s and exits anyway; it will replay its log at the "
+            "next start",
+            seconds,
+        )
         os._exit(code)
 
     timer = threading.Timer(seconds, end)

@@ -189,7 +189,7 @@ async def run_transactions(
     async with _children(parsed, PoolOptions(size, falls_back=True)) as pool:
         if pool is not None:
             client.transactions.use_executor(pool)
-        logger.info("the worker runs, for %s", client.url)
+        logger.info("the worker is running plans and recovering transactions on %s", client.url)
         try:
             await client.transactions.work(at_once=at_once)
         finally:
@@ -200,7 +200,7 @@ async def _run_all(duties: Sequence[asyncio.Task[None]]) -> None:
     """Wait until a duty fails or a signal comes, and stop all. Each further signal hurries them."""
     with suppress(asyncio.CancelledError):
         await wait_for_one(None, *duties)
-    logger.info("the worker stops")
+    logger.info("the worker is stopping")
     while not all(each.done() for each in duties):
         for each in duties:
             each.cancel()

@@ -87,7 +87,7 @@ class MapLifecycle:
             return  # it was reported, and no other node can help
         except DiskFull as error:
             if str(error) != self._trouble:
-                logger.error("the maps can't start: %s", error)  # noqa: TRY400  a traceback would not help
+                logger.error("this node can't serve maps until its disk has free space: %s", error)  # noqa: TRY400  a traceback would not help
             self._trouble = str(error)
             if self._retry is not None:
                 self._retry.cancel()

@@ -160,7 +160,9 @@ class Locks:
         self._store = store
         self._files = files
         self._inodes = inodes
-        self._scope = TaskScope(lambda name, trouble: logger.error("%s: %r", name, trouble))
+        self._scope = TaskScope(
+            lambda name, trouble: logger.error("the background task %s failed: %r", name, trouble)
+        )
         self._tenures = LockLeases(
             store, lambda: LeaseKeeper(store, RealClock(), self._scope), RealRandomness()
         )
@@ -244,7 +246,8 @@ class Locks:
                 is_fresh = True
         except PermissionDenied as trouble:
             logger.warning(
-                "%s can't be locked; that needs write permission and upgraded nodes: %s",
+                "can't lock %s: %s. Check that the user may write it, and that all nodes are "
+                "upgraded",
                 *(shown(file.editor.path), trouble),
             )
             locks.stored = locks.claim([*locks.held, *locks.releasing])

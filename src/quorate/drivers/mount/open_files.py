@@ -226,7 +226,7 @@ class OpenFiles:
         """Raise EIO if a file has lost its locks. Its unpublished bytes are dropped."""
         tenure = file.tree.tenure
         if tenure is not None and tenure.is_lost and not file.is_lost:
-            logger.error("the locks on %s are lost: open it again", shown(file.editor.path))
+            logger.error("the locks on %s were lost: open it again", shown(file.editor.path))
             file.is_lost = True
             # Mappings of one inode share their pages, which the kernel writes with any handle.
             self._inodes.retire(file.inode)
@@ -611,7 +611,9 @@ class OpenFiles:
     async def _give_up_abandoned(self, file: OpenFile) -> None:
         """Forget bytes that `close` has refused: their writer may write them again, or others."""
         if file.is_abandoned:
-            logger.warning("changes of %s are lost: %s", shown(file.editor.path), file.failure)
+            logger.warning(
+                "unsaved changes to %s were lost: %s", shown(file.editor.path), file.failure
+            )
             await self.discard(file)  # those who still have it open have lost nothing
 
     def _drop(self, file: OpenFile) -> None:
@@ -655,7 +657,7 @@ class OpenFiles:
     async def give_up(self, file: OpenFile, trouble: QuorateError | OSError) -> None:
         """Forget the changes that have not appeared, and let the next fsync or close say why."""
         if file.editor.is_changed:
-            logger.warning("changes of %s are lost: %s", shown(file.editor.path), trouble)
+            logger.warning("unsaved changes to %s were lost: %s", shown(file.editor.path), trouble)
             if file.writers:
                 file.note_drop(trouble)
         await self.discard(file)
@@ -674,7 +676,7 @@ class OpenFiles:
         results = await asyncio.gather(*map(self._commit_last, files), return_exceptions=True)
         for file, result in zip(files, results, strict=True):
             if isinstance(result, BaseException):
-                logger.error("changes of %s are lost: %s", shown(file.editor.path), result)
+                logger.error("unsaved changes to %s were lost: %s", shown(file.editor.path), result)
         for task in self._tasks:
             task.cancel()
 

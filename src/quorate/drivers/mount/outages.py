@@ -122,7 +122,9 @@ async def once(change: Awaitable[Result]) -> Result:
         async with patience.cancelling():
             return await change
     except OutcomeUnknown as trouble:
-        logger.warning("%s", trouble)
+        logger.warning(
+            "a change may or may not have happened, so its call fails with EIO: %s", trouble
+        )
         raise error(errno.EIO) from trouble
 
 

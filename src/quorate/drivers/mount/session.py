@@ -231,7 +231,7 @@ class Session:
         except OSError as trouble:
             number = trouble.errno or errno.EIO
         except Exception:
-            logger.exception("%s failed", Opcode(request.opcode).name)
+            logger.exception("the FUSE request %s failed", Opcode(request.opcode).name)
         finally:
             del self._running[request.unique]
             if patience is not None:
@@ -244,7 +244,7 @@ def _number_of(trouble: QuorateError) -> int:
     for kind, number in NUMBERS.items():
         if isinstance(trouble, kind):
             return number
-    logger.error("%s", trouble)
+    logger.error("a call on the mount fails with EIO: %s", trouble)
     return errno.EIO
 
 

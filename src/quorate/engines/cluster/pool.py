@@ -475,4 +475,4 @@ def _decoder(answers: Any) -> Callable[[bytes | bytearray | memoryview], Any]:
 
 def log_failure(name: str, error: BaseException) -> None:
     """Log the failure of a background task."""
-    logger.error("%s failed", name, exc_info=error)
+    logger.error("the background task %s failed", name, exc_info=error)

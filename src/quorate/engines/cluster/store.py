@@ -478,7 +478,7 @@ class ClusterStore:
         return (await self._ask(AskAccounts, Accounts)).book
 
     def _failed(self, name: str, error: BaseException) -> None:
-        logger.error("%s failed", name, exc_info=error)
+        logger.error("the background task %s failed", name, exc_info=error)
 
     def check_key(self, key: bytes) -> None:
         """Raise InvalidRequest for an empty key, and LimitExceeded for one that is too long."""

@@ -93,7 +93,10 @@ class Collector:
             try:
                 await self.work(election, queues=False)
             except QuorateError as error:
-                logger.warning("%s", error)
+                logger.warning(
+                    "this client can't collect the garbage of files, and will try again later: %s",
+                    error,
+                )
             await asyncio.sleep(REFUSED_SECONDS)
 
     async def work(self, election: Election, *, queues: bool = True) -> NoReturn:
@@ -116,7 +119,7 @@ class Collector:
                 if (task := asyncio.current_task()) is not None and task.cancelling():
                     raise asyncio.CancelledError from error  # the lost election has hidden it
                 # The election is free meanwhile for a client that has more luck.
-                logger.warning("garbage collection of files failed: %s", error)
+                logger.warning("garbage collection of files failed, and will be retried: %s", error)
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def collect_once(self, election: Election) -> int:

@@ -356,7 +356,12 @@ class Files(Service):
                 return
         except TableDamaged:
             return  # its salvage finds out what is lost
-        logger.error("the chunk %s-%d is damaged, or can't be read", place[0].hex(), place[1])
+        logger.error(
+            "the chunk %s-%d is damaged or unreadable; it will be restored from another copy, if "
+            "there is one",
+            place[0].hex(),
+            place[1],
+        )
         self._store.mark_damaged(*place)
         if self._repair is not None:
             self._repair.rescan()

@@ -47,7 +47,10 @@ class Scrubber:
             if noted := service.store.note(NOTE):
                 self._saved = msgspec.msgpack.decode(noted, type=Progress)
         except (StorageError, msgspec.DecodeError) as error:
-            logger.warning("the progress of the scrub is lost, so it starts again: %s", error)
+            logger.warning(
+                "can't read how far the scrub of files got, so it starts from the beginning: %s",
+                error,
+            )
         self.finished_ms = self._saved.finished_ms
         self._after = self._saved.after
 

@@ -476,4 +476,4 @@ def _change_in(call: Call) -> dict[str, str] | None:
 
 def _failed(name: str, error: BaseException) -> None:
     if not isinstance(error, ConnectionError | QuorateError):
-        logger.error("%s failed", name, exc_info=error)
+        logger.error("the background task %s failed", name, exc_info=error)

@@ -154,7 +154,7 @@ async def work(listener: int, channel: int) -> None:
     # Held until the end, so that this process rejects the same renewals as its node.
     _files = config.tls and TlsFiles.of_node(config.tls, config.address)
     await server.start("", 0)
-    logger.info("a gateway worker serves %s", config.etcd)
+    logger.info("a gateway worker is listening on %s", config.etcd)
     await node.ended.wait()
     await server.close()
     await callers.close()

@@ -136,7 +136,7 @@ class SharedWatches:
 
 def _failed(name: str, error: BaseException) -> None:
     if not isinstance(error, asyncio.CancelledError):
-        logger.error("%s failed", name, exc_info=error)
+        logger.error("the background task %s failed", name, exc_info=error)
 
 
 NO_WATCH: Final = -1

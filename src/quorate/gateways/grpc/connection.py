@@ -276,7 +276,7 @@ class Connection(asyncio.Protocol):
 
     def _overflow(self, unsent: int) -> None:
         logger.debug(
-            "%s does not read: %d bytes wait for it, the connection was dropped",
+            "closed the connection to %s, which has left %d bytes unread",
             self.peer.address,
             unsent,
         )
@@ -284,7 +284,7 @@ class Connection(asyncio.Protocol):
         self._transport.abort()
 
     def _break(self, fault: ConnectionFault) -> None:
-        logger.debug("connection with %s broken off: %s", self.peer.address, fault)
+        logger.debug("closed the connection to %s: %s", self.peer.address, fault)
         self._finish(fault.code, fault.message)
 
     def _leave(self) -> None:

@@ -64,7 +64,7 @@ class ProtocolSniffer(asyncio.Protocol):
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(self._door.handshake_seconds, self.abort)
         if not self._door.arrived(self):
-            logger.debug("a connection was cut: there are too many")
+            logger.debug("refused a gRPC connection: too many are open")
             self.abort()
 
     def data_received(self, data: bytes) -> None:
@@ -81,7 +81,7 @@ class ProtocolSniffer(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget a client that left before its protocol was known."""
-        logger.debug("a connection ended before it said what it speaks: %s", exc or "closed")
+        logger.debug("a connection closed before its first request: %s", exc or "closed")
         self._timer.cancel()
         self._door.gone(self)
 

@@ -57,7 +57,9 @@ class HttpStreams:
         self._callers = callers
         self._held: dict[bytes, tuple[HttpStream, asyncio.TimerHandle]] = {}
         """By the nonce of the only baton that goes on with each."""
-        self._scope = TaskScope(lambda name, error: logger.error("%s: %r", name, error))
+        self._scope = TaskScope(
+            lambda name, error: logger.error("the background task %s failed: %r", name, error)
+        )
 
     async def pipeline(self, caller: Caller, pipeline: requests.Pipeline) -> dict[str, Any]:
         """Return the response to a pipeline. Raises QuorateError if its stream has ended."""

@@ -75,7 +75,9 @@ class Application:
         except UnicodeError:
             error = S3Error("InvalidRequest", "the request has text that is not UTF-8")
         except Exception:
-            logger.exception("a request to the S3 gateway failed")
+            logger.exception(
+                "the S3 request %s %r failed", request.method, request.raw_path.partition("?")[0]
+            )
             error = S3Error("InternalError", "the gateway failed: see the log of the node")
         else:
             if not response.prepared:

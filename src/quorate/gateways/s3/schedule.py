@@ -77,7 +77,9 @@ async def _expire(users: UserClients, bucket: str, day_seconds: int) -> bool:
             now_ms = users.node.time.passed_ms
             await expiry.expire(client.files.tree, bucket, now_ms, day_seconds * 1000)
     except QuorateError as error:
-        logger.warning("the lifecycle rules of %s will be tried again: %s", bucket, error)
+        logger.warning(
+            "can't apply the lifecycle rules of %s, and will try again: %s", bucket, error
+        )
         return False
     except Exception:
         logger.exception("the lifecycle rules of %s failed", bucket)

@@ -264,7 +264,10 @@ class Frontend(ReplicaListener):
     def skipped(self) -> None:
         """Close the connections with sessions, which miss events. Their clients resume them."""
         if self.by_token:
-            self.warn("closed the connections of ZooKeeper clients: they would miss events")
+            self.warn(
+                "closed the connections of ZooKeeper clients, because this node skipped events "
+                "while catching up; they will reconnect and resume their sessions"
+            )
         self._close_sessions()
 
     def _close_sessions(self) -> None:

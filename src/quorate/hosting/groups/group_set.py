@@ -320,7 +320,7 @@ class GroupSet(Generic[ReplicaT]):
 
     def _open(self, name: str, place: Place) -> None:
         title = f"the {self.kind.noun} {name!r}"
-        logger.info("this node holds %s", title)
+        logger.info("opening this node's copy of %s", title)
         where = self._copies.current(place.group)
         copy = HostedGroup(self._host, title, place, where, self._new_replica, self)
         self.hosted[place.group] = copy
@@ -350,7 +350,7 @@ class GroupSet(Generic[ReplicaT]):
             self._deleting.discard(copy.place.group)
             self._follow()
 
-        logger.info("this node has no copy of %s any more", copy.title)
+        logger.info("deleted this node's copy of %s", copy.title)
         self._deleting.add(copy.place.group)
         copy.close()
         self.on_damage(copy, "")

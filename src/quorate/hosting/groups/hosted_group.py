@@ -488,13 +488,22 @@ class HostedGroup(Generic[ReplicaT]):
             self._events.on_doubt(self)
 
     def _damaged(self) -> None:
-        logger.error("this node's copy of %s is unusable: %s", self.title, self.replica.fault)
+        logger.error(
+            "this node's copy of %s is unusable: %s. See quorate status",
+            self.title,
+            self.replica.fault,
+        )
         self._events.on_doubt(self)
 
     def _broken(self, error: BaseException) -> None:
         """Stop this copy. The other nodes go on without it."""
         bug = None if isinstance(error, QuorateError | OSError) else error
-        logger.error("this node's copy of %s is stopping: %s", self.title, error, exc_info=bug)
+        logger.error(
+            "stopped this node's copy of %s: %s. See quorate status",
+            self.title,
+            error,
+            exc_info=bug,
+        )
         self.close()
         self.trouble = f"this node's copy of {self.title} can't be used: {error}"
         self.is_broken, self._lacked_space = True, isinstance(error, DiskFull)

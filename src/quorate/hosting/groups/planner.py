@@ -249,7 +249,11 @@ class Planner:
             elif self._register() != (version + 1, encoded):
                 refusal = Refusal(RefusalCode.UNAVAILABLE, "the change was not saved: try again")
             if refusal is not None:
-                logger.info("the %s were not changed yet: %s", self._kind.name, refusal.message)
+                logger.info(
+                    "can't save a change to the list of %s, and will try again: %s",
+                    self._kind.name,
+                    refusal.message,
+                )
                 self.plan_soon(RETRY_SECONDS)
             for answer in answers:
                 answer(refusal)

@@ -127,7 +127,9 @@ class ReplicaSnapshots(GroupSnapshots):
             try:
                 await self._export()
             except (DiskFull, SnapshotDamaged) as error:
-                self._log.error(f"a member is waiting for a snapshot: {error}")
+                self._log.error(
+                    f"can't make the snapshot that a member needs, and will try again: {error}"
+                )
                 await asyncio.sleep(DISK_FULL_RETRY_SECONDS)
             finally:
                 self._exports = False

@@ -132,7 +132,7 @@ class Participation:
             if not self._admission.granted:
                 names = {each.id: each.name for each in self.members()}
                 logger.info(
-                    "%s has an empty disk, and waits for answers of %s",
+                    "%s has an empty data directory, and can't vote until it hears from %s",
                     self._config.name,
                     ", ".join(names.get(each, f"{each:x}") for each in self._admission.missing),
                 )

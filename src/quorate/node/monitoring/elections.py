@@ -25,10 +25,12 @@ class Elections:
     def record(self, change: RoleChange, members: Configuration) -> None:
         """Record a change of this node's role, or of its leader."""
         role, term, leader = change.role, change.term, change.leader
-        logger.info("%s is %s in term %d, leader %x", self._name, role.value, term, leader)
+        member = members.member(leader) if leader else None
+        name = member.name if member is not None else f"{leader:x}"
+        led = f"the leader is {name}" if leader else "it knows no leader"
+        logger.info("%s is %s in term %d; %s", self._name, role.value, term, led)
         if leader:
-            member = members.member(leader)
-            self._timeline.note_leader(member.name if member is not None else f"{leader:x}", term)
+            self._timeline.note_leader(name, term)
             self.leader_changes += leader != self._last_leader
             self.count += term != self._last_term
             self._last_leader, self._last_term = leader, term

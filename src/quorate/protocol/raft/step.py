@@ -10,7 +10,7 @@ Every event has its time in monotonic nanoseconds. The host must handle an outpu
 5. One timer is set to `deadline`.
 
 Writes are identified by tickets: `Persisted(ticket)` names one write and no log index, so that a
-late completion can't confirm an entry that has been replaced since (coordination pitfall 12).
+late completion can't confirm an entry that has been replaced since.
 """
 
 from __future__ import annotations

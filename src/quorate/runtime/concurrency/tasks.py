@@ -108,7 +108,7 @@ class TaskScope:
 
 def logged_by(logger: logging.Logger) -> Callable[[str, BaseException], None]:
     """Return an `on_error` for a `TaskScope` that logs each failure."""
-    return lambda name, error: logger.error("%s failed", name, exc_info=error)
+    return lambda name, error: logger.error("the background task %s failed", name, exc_info=error)
 
 
 def resolve(future: asyncio.Future[Result], result: Result) -> None:

@@ -289,7 +289,7 @@ class GroupSnapshots:
         try:
             await self.take()
         except (DiskFull, SnapshotDamaged) as error:
-            self._log.error(f"no snapshot was taken: {error}")
+            self._log.error(f"can't take a snapshot, and will try again: {error}")
             await asyncio.sleep(DISK_FULL_RETRY_SECONDS)
             return False
         finally:
@@ -335,7 +335,7 @@ class GroupSnapshots:
                     await self._store_chunk(store)
         except DiskFull as error:
             # No answer, so that the leader sends the chunk again. The received part is kept.
-            self._log.error(f"no snapshot was received: {error}")
+            self._log.error(f"can't store the leader's snapshot, and will try again: {error}")
             await asyncio.sleep(RECEIVE_RETRY_SECONDS)
         finally:
             self._arrived.clear()

@@ -217,7 +217,9 @@ class RealDatagramSocket:
         self._loop = asyncio.get_running_loop()
         self._addresses: dict[tuple[str, int], tuple[Any, float]] = {}
         """The resolved address of each host and port, and when to look it up again."""
-        self._lookups = TaskScope(lambda name, error: logger.error("%s: %r", name, error))
+        self._lookups = TaskScope(
+            lambda name, error: logger.error("the background task %s failed: %r", name, error)
+        )
 
     @property
     def port(self) -> int:
@@ -256,7 +258,7 @@ class RealDatagramSocket:
             )
             place = found[0][4]
         except (OSError, UnicodeError) as error:
-            logger.debug("no datagram reaches %s: %s", host, error)
+            logger.debug("can't send a datagram to %s: %s", host, error)
         # An unknown name may be known soon: try again after a second.
         until = self._loop.time() + (LOOK_UP_SECONDS if place else 1.0)
         self._addresses[host, port] = place, until

@@ -141,8 +141,8 @@ class Link:
             if silent is None or silent is not self.connection or self.silent_ticks < SILENT_TICKS:
                 return False
             logger.info(
-                "the connection to node %x was silent while a new one works: a firewall may have "
-                "forgotten it",
+                "replaced an unresponsive connection to node %x; check whether a firewall drops "
+                "idle connections",
                 self.node_id,
             )
             self._successor, dialed = dialed, None
@@ -232,15 +232,15 @@ class Link:
         """
         if self.role is Role.PEER and failures == LASTING_FAILURES:
             logger.warning(
-                "there is still no link to node %x: %s. If that is its old address, start the "
-                "nodes with the new addresses of all members in --peers",
+                "still can't connect to node %x: %s. If that is its old address, start the nodes "
+                "with the new addresses of all members in --peers",
                 *(self.node_id, error),
             )
         elif self._logged.get(self.dialed) != str(error):
             self._logged[self.dialed] = str(error)
             lasts = self.role is Role.PEER and isinstance(error, HandshakeRefused)
             level = logging.WARNING if lasts else logging.DEBUG
-            logger.log(level, "no link to node %x: %s", self.node_id, error)
+            logger.log(level, "can't connect to node %x: %s", self.node_id, error)
 
     async def _dial(self) -> tuple[Connection, Welcome]:
         hello = self._hello()

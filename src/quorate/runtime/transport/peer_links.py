@@ -199,7 +199,11 @@ class PeerLinks:
     def _admits(self, node_id: int, frame: bytes) -> bool:
         # The caller may be in the midst of a read, whose connection an exception would end.
         if len(frame) > self._dialer.limits.frame_bytes:
-            logger.warning("a message to node %x was dropped: it has %d bytes", node_id, len(frame))
+            logger.warning(
+                "dropped a message to node %x: its %d bytes exceed the limit of a frame",
+                node_id,
+                len(frame),
+            )
             return False
         self.sent_bytes[node_id] += len(frame)
         return True

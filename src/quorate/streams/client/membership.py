@@ -94,7 +94,9 @@ class Membership:
             except (Unavailable, OutcomeUnknown, LeaseNotFound) as error:
                 if not waits and not isinstance(error, LeaseNotFound):
                     raise
-                logger.warning("the consumer group %r is waiting: %s", self._group, error)
+                logger.warning(
+                    "can't update the consumer group %r, and will try again: %s", self._group, error
+                )
                 await asyncio.sleep(RETRY_SECONDS)
                 continue
             self.on_step()
@@ -192,7 +194,10 @@ class Membership:
             pending, revision = await read_range(self._store, prefix_range(prefix))
             if not pending:
                 return
-            logger.info("the consumer group %r waits for a transaction of Kafka's", self._group)
+            logger.info(
+                "the consumer group %r is waiting for a Kafka client's transaction to finish",
+                self._group,
+            )
             await wait_for_change(self._store, prefix, prefix_end(prefix), revision)
 
     async def _claim(self, indexes: Sequence[int]) -> None:
@@ -212,7 +217,11 @@ class Membership:
             outside = await self._context.broker.outside_offsets(self._group, topic)
             # Only a new group takes them over. Another member may be in the middle of that.
             if stored.items() < outside.items():
-                logger.warning("the group %r starts at the offsets of Kafka's group", self._group)
+                logger.warning(
+                    "the consumer group %r starts at the offsets that Kafka has for a group of "
+                    "that name",
+                    self._group,
+                )
                 await self._note_missing(topic, outside)
                 stored = await committed_offsets(self._source, self._group, topic)
         if self._start != "earliest" and not stored.keys() >= keys.keys():

@@ -69,7 +69,11 @@ class StartFinder:
             try:
                 self._found |= await self._offsets(topic, indexes, start)
             except Unavailable as error:
-                logger.warning("a part of the topic %r can't be read: %s", topic.name, error)
+                logger.warning(
+                    "can't find the starting offsets of the topic %r, and will try again: %s",
+                    topic.name,
+                    error,
+                )
                 await asyncio.sleep(RETRY_SECONDS)
             else:
                 return self._wake()

@@ -62,5 +62,8 @@ class Streams:
             try:
                 await close()
             except QuorateError:
-                logger.exception("a producer that was left open has not sent all its messages")
+                logger.exception(
+                    "a producer or consumer was left open and could not finish, so its last "
+                    "messages may be unsent or delivered again: close it before the client"
+                )
         await self.broker.close()

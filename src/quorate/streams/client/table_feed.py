@@ -115,7 +115,11 @@ class TableFeed:
                 try:
                     await self._follow(wait=wait)
                 except Compacted as error:
-                    logger.warning("re-reading %s: %s", self._name, error)
+                    logger.warning(
+                        "reading all rows of %s again, because some of its changes were missed: %s",
+                        self._name,
+                        error,
+                    )
                     await self._start(self._plan)
                 else:
                     return
@@ -242,7 +246,12 @@ class TableFeed:
         fits_a_topic = message[5] + HEADER_BYTES <= BATCH_BYTES_MAX
         if fits_a_topic or self._topic.settings.batch_bytes < LARGE_BATCH_BYTES:
             return message
-        logger.warning("%s: the row %s is too large for a message", self._name, key.decode())
+        logger.warning(
+            "the row %s of %s is too large for a message, so only its key is sent, with too_large "
+            "set",
+            key.decode(),
+            self._name,
+        )
         value = _encode({"op": operation, "before": None, "after": None, "too_large": True})
         return self._encode(value, key, {SOURCE: self._name}, None, None)
 

@@ -221,7 +221,11 @@ class Topic(Generic[Value]):
         try:
             await _send(letters, letters.encode(data, message.key, headers, None, None))
         except LimitExceeded:
-            logger.warning("%r is too large for the headers of a dead letter", message)
+            logger.warning(
+                "%r is so large that its dead letter is sent without the headers that describe "
+                "the error",
+                message,
+            )
             await _send(letters, letters.encode(data, message.key, message.headers, None, None))
 
     async def follow(

@@ -181,7 +181,7 @@ class Worker:
 
     async def _set_aside(self, message: Message[Any], error: Exception) -> bool:
         assert self._handling.set_aside is not None
-        logger.error("%r is moved to the dead letter topic", message, exc_info=error)
+        logger.error("moving %r to the dead letter topic", message, exc_info=error)
         while message.assignment.is_active:
             with suppress(Unavailable, OutcomeUnknown):
                 await self._handling.set_aside(message, error)

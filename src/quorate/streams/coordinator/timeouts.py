@@ -148,7 +148,11 @@ class Timeouts:
                     still_open = set(_aborts_of_open_transactions(replica))
                     for end in self._unrecorded(ends):
                         if end in still_open and not replica.is_closed:
-                            logger.info("ending an unrecorded transaction in %s", end.partition)
+                            logger.info(
+                                "aborting a Kafka transaction in partition %s, because its record "
+                                "was lost in a recovery",
+                                end.partition,
+                            )
                             replica.submit([end], lambda _: None, is_own=True)
 
     def _unrecorded(self, ends: Sequence[End]) -> list[End]:

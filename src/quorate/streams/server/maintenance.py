@@ -71,7 +71,11 @@ class Maintenance:
             try:
                 await work()
             except (DiskFull, SnapshotDamaged) as error:
-                logger.warning("shard %d: %s", self._number, error)
+                logger.warning(
+                    "maintenance of topic shard %d failed, and will be retried: %s",
+                    self._number,
+                    error,
+                )
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def _delete_files(self) -> None:

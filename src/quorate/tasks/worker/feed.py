@@ -135,7 +135,7 @@ class Feed:
         try:
             entry = Entry.of(item)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            logger.warning("the key %r is no task, and is skipped: %s", item.key, error)
+            logger.warning("skipping the key %r, which is not a task: %s", item.key, error)
             return self.take()
         self._claims += 1
         return entry

@@ -36,7 +36,7 @@ async def outlast(work: Callable[[], Awaitable[Result]]) -> Result:
         except FATAL:
             raise
         except QuorateError as error:
-            logger.warning("a request to the store has failed, and will be repeated: %s", error)
+            logger.warning("a request to the store failed, and will be retried: %s", error)
             await asyncio.sleep(STORE_PAUSE_SECONDS)
 
 

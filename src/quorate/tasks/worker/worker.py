@@ -302,7 +302,10 @@ class Worker:
 
         try:
             if self._slots and self._context.scope.clean_up(linger(), name="task-threads"):
-                logger.warning("%d tasks can't be ended, and go on in threads", len(self._slots))
+                logger.warning(
+                    "%d tasks are still running in threads, which can't be interrupted",
+                    len(self._slots),
+                )
                 await asyncio.sleep(0)  # once it has begun, closing the client ends it properly
             else:
                 await leave()

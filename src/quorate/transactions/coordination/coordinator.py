@@ -334,10 +334,14 @@ class Coordinator:
             try:
                 await self._end_all(ledger, messages=messages)
             except TransactionLost as error:
-                logger.warning("%s", error)
+                logger.warning("this process stops working on the transaction: %s", error)
             except StoreSealed as error:
                 ledger.leave()
-                logger.warning("transaction %s is left to the successor: %s", ledger.shown, error)
+                logger.warning(
+                    "transaction %s will be finished by the workers of the new store: %s",
+                    ledger.shown,
+                    error,
+                )
             finally:
                 self._unfinished.pop(ledger, None)
         if ledger.was_lost_open:
@@ -392,7 +396,12 @@ class Coordinator:
         mark = [Put(parked_key(ledger.id), b"")]
         await self._stubbornly(partial(ledger.write, parked, then=mark))
         ledger.leave()
-        logger.error("transaction %s needs manual resolution: %s", ledger.shown, parked.parked)
+        logger.error(
+            "transaction %s is parked, and needs manual resolution: %s. See quorate transaction "
+            "info",
+            ledger.shown,
+            parked.parked,
+        )
 
     async def postpone(self, ledger: Ledger, due_ms: int) -> None:
         """Give up a transaction until its next try is due. Raises TransactionLost."""
@@ -570,7 +579,10 @@ class Coordinator:
         for number in sorted(rest.parts, reverse=True):
             if rest.parts[number].undo and (reason := await self._end(rest, Duty(number, True))):  # noqa: FBT003  its `undo`
                 logger.error(
-                    "transaction %s: a late action may not be undone: %s", lost.shown, reason
+                    "transaction %s could not undo a step that finished late, so check that step "
+                    "by hand: %s",
+                    lost.shown,
+                    reason,
                 )
 
     async def _adopt(self, found: Ledger, lost: Ledger, unsure: Mapping[int, Part]) -> None:
@@ -589,7 +601,7 @@ class Coordinator:
         """Wait until an action of this process has ended, and note a result that came late."""
         if action.is_running:
             logger.warning(
-                "transaction %s: part %d will be finished once its action has returned",
+                "transaction %s is waiting for the action of part %d, which is still running",
                 *(ledger.shown, number),
             )
         self._awaited[action] = None
@@ -683,7 +695,10 @@ class Coordinator:
             except (TransactionLost, InvalidRequest):
                 raise
             except QuorateError as error:
-                logger.warning("the store is not responding: %s", error)
+                logger.warning(
+                    "can't record a transaction's progress in the store, and will try again: %s",
+                    error,
+                )
                 await asyncio.sleep(STORE_PAUSE_SECONDS)
             else:
                 return

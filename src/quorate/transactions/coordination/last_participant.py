@@ -129,7 +129,11 @@ class LastParticipant:
             try:
                 await self._ask(ledger, number)
             except Exception as error:  # noqa: BLE001  drivers have errors of their own
-                logger.warning("transaction %s: its database is silent: %s", ledger.shown, error)
+                logger.warning(
+                    "transaction %s can't find out yet whether its database has committed: %s",
+                    ledger.shown,
+                    error,
+                )
             if ledger.parts[number].state is not PartState.FAILED:
                 return
             if isinstance(failure, BranchRefused):
@@ -154,7 +158,9 @@ class LastParticipant:
                 await self._write_stubbornly(ledger, number)
         except (TransactionLost, StoreSealed) as error:
             ledger.leave()
-            logger.warning("transaction %s is left to another process: %s", ledger.shown, error)
+            logger.warning(
+                "transaction %s will be finished by another process: %s", ledger.shown, error
+            )
 
     async def _ask(self, ledger: Ledger, number: int) -> None:
         from quorate.transactions.databases.two_phase import KEPT_DAYS, has_committed
@@ -180,7 +186,9 @@ class LastParticipant:
                 pause = None if isinstance(error, NON_RETRYABLE) else next(pauses, None)
                 if pause is None:
                     return reason
-                logger.warning("transaction %s: %s", ledger.shown, reason)
+                logger.warning(
+                    "transaction %s will ask its database again, because %s", ledger.shown, reason
+                )
                 await asyncio.sleep(pause)
         return ""
 

@@ -195,7 +195,7 @@ class Branches:
                 if (is_committed := decisions.get(name)) is not None:
                     await _end_by_name(engine, name, "" if is_committed else None)
                     end = "committed" if is_committed else "rolled back"
-                    logger.warning("%s still had the branch %s: it is %s", database, name, end)
+                    logger.warning("%s the leftover prepared branch %s in %s", end, name, database)
         except Exception as error:  # noqa: BLE001  drivers have errors of their own
             logger.warning("can't look for old branches in %s: %s", database, error)
 

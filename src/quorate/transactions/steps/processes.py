@@ -352,7 +352,7 @@ class ProcessPool:
     def _count_start(self, *, is_ready: bool) -> None:
         self._failed_starts = 0 if is_ready else self._failed_starts + 1
         if not is_ready and not self._scope.is_closed:
-            logger.error("a child process has ended while it imported the program: see its output")
+            logger.error("a child process exited while importing the program: see its output")
         if self._options.falls_back and self._failed_starts == STARTS_MAX:
             logger.error(
                 "the steps of plans run in the worker itself from now on, where a timeout can't "

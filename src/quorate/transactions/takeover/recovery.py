@@ -167,7 +167,11 @@ class Recovery:
             self._ownership = ownership
             self._engines.forget_store_id()
             if ownership.is_copy:
-                logger.warning("the original's transactions are left alone: %s", ownership.as_copy)
+                logger.warning(
+                    "this worker ignores the transactions of the original store, since %s. See "
+                    "quorate owner",
+                    ownership.as_copy,
+                )
         return ownership
 
     async def _sweep(self, database: str, engine: Any) -> None:
@@ -200,7 +204,9 @@ class Recovery:
             except TransactionLost:
                 search.add(found)  # the other process may only have parked it
             except (QuorateError, msgspec.DecodeError) as error:
-                logger.warning("transaction %s will be taken over later: %s", found.id, error)
+                logger.warning(
+                    "can't take over transaction %s, and will try again later: %s", found.id, error
+                )
                 if isinstance(error, Unavailable | OutcomeUnknown):
                     await asyncio.sleep(STORE_PAUSE_SECONDS)
                     search.add(found)
@@ -234,7 +240,11 @@ class Recovery:
             return ledger
         seconds = search.pass_over(ledger.id, item.mod_revision)
         if seconds is None:
-            logger.warning("transaction %s is left to other workers: %s", ledger.shown, lack)
+            logger.warning(
+                "this worker can't run transaction %s, and leaves it to other workers: %s",
+                ledger.shown,
+                lack,
+            )
         elif not ledger.transaction.parked and seconds >= POLL_SECONDS / 2:
             await self._coordinator.park(ledger, UNKNOWN + lack)
             search.pass_over(ledger.id, ledger.written_at)
@@ -282,7 +292,7 @@ class Recovery:
             del self._owned[ledger]
         if ledger.has_ended:
             outcome = "undone" if ledger.transaction.phase is Phase.UNDOING else "committed"
-            logger.info("transaction %s has ended: it was %s", ledger.shown, outcome)
+            logger.info("transaction %s was %s", ledger.shown, outcome)
 
     async def _take_over(self, ledger: Ledger) -> None:
         record = ledger.transaction
@@ -294,15 +304,15 @@ class Recovery:
                 self._owner.change()  # the write may have happened
             ledger.release()
             raise
-        aim = {Phase.OPEN: "run", Phase.UNDOING: "undone", Phase.COMMITTING: "completed"}
+        aim = {Phase.OPEN: "running", Phase.UNDOING: "undoing", Phase.COMMITTING: "completing"}
         if deciding_part(ledger):
-            aim[Phase.OPEN] = "finished as its database has decided"
+            aim[Phase.OPEN] = "asking the database for the outcome of"
         deaths, is_orphan = suspects.deaths_of(ledger), record.owner and not record.due_ms
         logger.log(
             logging.WARNING if is_orphan else logging.INFO,
-            "transaction %s is taken over%s: it is %s%s",
-            *(ledger.shown, f", since {PROCESS_ENDED}" if is_orphan else "", aim[taken.phase]),
-            f", after {deaths} processes were lost while it ran" if deaths > 1 else "",
+            "%s transaction %s%s%s",
+            *(aim[taken.phase], ledger.shown, f", because {PROCESS_ENDED}" if is_orphan else ""),
+            f"; {deaths} processes have died while running it" if deaths > 1 else "",
         )
 
     async def _run(self, ledger: Ledger, held: _Held) -> None:
@@ -316,7 +326,7 @@ class Recovery:
         elif isinstance(
             error := await self._planned.go_on(ledger, held.slots.steps), TransactionLost
         ):
-            logger.warning("%s", error)
+            logger.warning("this worker stops running the plan: %s", error)
         elif error is not None:
             told = "\n".join(filter(None, (ledger.summary.error, ledger.summary.traceback)))
             logger.warning("the plan %s has failed: %s", ledger.shown, told or error)
@@ -361,5 +371,5 @@ async def _outlast(duty: Callable[[], Awaitable[None]]) -> None:
         except InvalidRequest:
             raise
         except QuorateError as error:
-            logger.warning("the store is not responding: %s", error)
+            logger.warning("a request to the store failed, and will be retried: %s", error)
             await asyncio.sleep(STORE_PAUSE_SECONDS)

@@ -113,8 +113,8 @@ class Repairs:
         for number, undo in (duty for group in left(phase, ledger) for duty in group):
             if ledger.parts[number].kind is PartKind.TWO_PHASE and not undo:
                 raise InvalidRequest(
-                    f"the transaction {ledger.shown} is committed, and without its records a "
-                    f"worker would roll back part {number}: `retry`, or commit that branch in its "
+                    f"the transaction {ledger.shown} is committed, and without its records no "
+                    f"worker would commit part {number}: `retry`, or commit that branch in its "
                     "database and `skip` it"
                 )
         decided = _phase_of(ledger, outcome)

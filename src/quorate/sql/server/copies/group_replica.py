@@ -243,7 +243,11 @@ class DatabaseReplica:
         except (apsw.CorruptError, FileNotFoundError) as error:
             finding = str(error)
         except (apsw.Error, OSError) as error:
-            logger.warning("a database can't be scrubbed now: %s", error)
+            logger.warning(
+                "can't scrub the database in %s, and will try again at the next scrub: %s",
+                self._directory,
+                error,
+            )
             return
         if not self._is_open or file.path != self.path:
             return  # it was replaced or deleted meanwhile
@@ -390,7 +394,9 @@ class DatabaseReplica:
 
     def _cannot_wake(self, error: Exception) -> None:
         if not self.wake_error:
-            logger.error("a database can't be opened: %s", error)
+            logger.error(
+                "can't open the database in %s: %s. See quorate status", self._directory, error
+            )
         self.wake_error, self.lacks_space = str(error), isinstance(error, DiskFull)
         if isinstance(error, DiskFull) or isinstance(error.__cause__ or error, _PASSING):
             self._log.hand_over()
@@ -481,7 +487,12 @@ class DatabaseReplica:
             if service is not self.service or not self._is_open:
                 return
             if error is not None:
-                logger.error("a copy that differs can't be kept: %s", error)
+                logger.error(
+                    "the database in %s differs from its other copies, and can't be saved for "
+                    "inspection: %s",
+                    self._directory,
+                    error,
+                )
             if error is not None and not isinstance(error.__cause__, _UNREADABLE):
                 asyncio.get_running_loop().call_later(KEEP_RETRY_SECONDS, self._keep, service)
             else:
@@ -498,7 +509,9 @@ class DatabaseReplica:
         try:
             add_checksums(path, self._host.ports.local.sync)
         except OSError as error:  # a full disk must not keep a database from being read
-            logger.warning("%s gets its checksums at the next start: %s", path, error)
+            logger.warning(
+                "can't add checksums to %s, and will try again at the next start: %s", path, error
+            )
         self._has_checksums = has_checksums(path)
 
     def _open_file(self, founders: bytes) -> Replica:

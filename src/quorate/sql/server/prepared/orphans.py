@@ -48,7 +48,11 @@ class Orphans:
         if ledger is None:
             # A record is written before its branches are prepared, and deleted after their commit.
             await self._database(database).rollback_prepared(branch)
-            logger.warning("%s had the branch %s of no transaction", database, branch)
+            logger.warning(
+                "rolled back the prepared branch %s in %s, which belonged to no transaction",
+                branch,
+                database,
+            )
             return ""
         show = f"see quorate transaction info {ledger.id}"
         record = ledger.transaction
@@ -89,7 +93,7 @@ class Orphans:
             opened = self._database(place)
             await (opened.rollback_prepared(name) if undo else commit_branch(opened, name))
             logger.warning(
-                "the process of the transaction %s has ended: its branch in %s is %s",
+                "the process of transaction %s has ended, so its branch in %s was %s",
                 *(ledger.shown, place, "rolled back" if undo else "committed"),
             )
             # A database remembers only its last commits, and a worker may come much later.

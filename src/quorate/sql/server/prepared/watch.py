@@ -91,7 +91,7 @@ class PreparedTransactions:
         if reason and is_current and waiting.polls >= REPORT_POLLS:
             text = f"writes are waiting for the prepared transaction {name!r:.200}; {reason}"
             if database not in self.blocked:
-                logger.warning("the database %r: %s", database, text)
+                logger.warning("the database %r is blocked: %s", database, text)
             self.blocked[database] = text
 
     async def _end(self, database: str, name: str) -> str | None:
