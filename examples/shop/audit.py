@@ -2,28 +2,28 @@
 
 import sys
 
-from app import PRICES, STOCK
-from bank import TABLE
+from database import PRICES, STOCK, engine
+from sqlalchemy import text
 
 import quorate
 
 
+def total(query: str) -> int:
+    """Return the number that a query selects."""
+    with engine.connect() as connection:
+        return int(connection.scalar(text(query)) or 0)
+
+
 def audit(client: quorate.Client) -> bool:
     """Print the books, and return whether they balance."""
-    shop, bank = client.database("shop"), client.database("bank")
-    bank.execute(TABLE)
-    client.files.make_directory("invoices")
-    orders = shop.execute("SELECT count(*) FROM orders").scalar()
-    paid = shop.execute("SELECT total(price) FROM orders WHERE state = 'paid'").scalar()
-    charged = bank.execute("SELECT total(amount) FROM charges WHERE NOT refunded").scalar()
-    refunds = bank.execute("SELECT count(*) FROM charges WHERE refunded").scalar()
-    invoices = [client.files.read(each.path) for each in client.files.list("invoices")]
-    invoiced = sum(int(text.split()[-1]) for text in invoices)
-    left = sum(int(stock.value) for item in PRICES if (stock := client.kv.get(f"stock/{item}")))
+    orders, left = total("SELECT count(*) FROM orders"), total("SELECT sum(units) FROM stock")
+    paid = total("SELECT sum(price) FROM orders WHERE state = 'paid'")
+    charges = [int(each.value) for each in client.kv.items(prefix="bank/")]
+    invoices = [int(each.value.split()[-1]) for each in client.kv.items(prefix="invoices/")]
     print(f"stock: {STOCK * len(PRICES)} = {orders} ordered + {left} left")
-    print(f"money: {paid:.0f} paid = {charged:.0f} charged = {invoiced} invoiced")
-    print(f"refunds: {refunds}, unpaid orders: {orders - len(invoices)}")
-    return bool(orders + left == STOCK * len(PRICES) and paid == charged == invoiced)
+    print(f"money: {paid} paid = {sum(charges)} charged = {sum(invoices)} invoiced")
+    print(f"refunds: {charges.count(0)}, unpaid orders: {orders - len(invoices)}")
+    return orders + left == STOCK * len(PRICES) and paid == sum(charges) == sum(invoices)
 
 
 if __name__ == "__main__":

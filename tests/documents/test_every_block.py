@@ -13,8 +13,8 @@ GUIDE = "transactions/test_guide.py"
 RUN_ELSEWHERE = {
     ("README.md", "sh"): (1, "system/test_installing.py"),
     ("docs/install.md", "sh"): (2, "system/test_installing.py"),
-    ("docs/shop.md", "sh"): (4, "system/test_shop.py"),
-    ("docs/shop.md", "python"): (4, "system/test_shop.py"),
+    ("docs/shop.md", "sh"): (3, "system/test_shop.py"),
+    ("docs/shop.md", "python"): (5, "system/test_shop.py"),
     ("docs/how-to/database.md", "sh"): (1, "test_documents.py"),
     ("docs/how-to/files.md", "sh"): (1, "test_documents.py"),
     ("docs/how-to/streams.md", "sh"): (1, "test_documents.py"),
