@@ -14,6 +14,7 @@ from tests.waiting import until
 
 from quorate import Client
 from quorate.cli.main import run
+from quorate.engines.cluster.probe import probe
 from quorate.local_cluster import LocalCluster
 
 from .commands import here
@@ -60,7 +61,7 @@ def test_a_sort_uses_them_for_files_of_the_cluster(capsys: Capture, tmp_path: Pa
     assert here(capsys, "files", "cat", "out/sorted").out == "a\nb\n"
 
 
-def test_doctor_logs_in_to_find_the_other_nodes(
+def test_commands_log_in_to_find_the_other_nodes_also_without_a_leader(
     capsys: Capture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("CERTIFICATE", "KEY", "AUTHORITY"):
@@ -79,6 +80,11 @@ def test_doctor_logs_in_to_find_the_other_nodes(
         one, other = cluster.nodes
         found = here(capsys, "doctor", "--json", "--url", f"quorate://{one.address}")
         assert other.address in str(json.loads(found.out))
+        other.kill()
+        until(lambda: not asyncio.run(probe(one.address, 0)).leader)
+        for command in (("status",), ("gossip", "members")):
+            found = here(capsys, *command, "--timeout", "3", "--url", f"quorate://{one.address}")
+            assert other.address in found.out
     finally:
         for node in cluster.nodes:
             node.kill()

@@ -66,9 +66,14 @@ async def _ask(store: ClusterStore, arguments: argparse.Namespace) -> GossipMemb
     reason: Exception | None = None
     for address in store.addresses:
         try:
-            return await gossip_at(address, dialer=store.dialer, patience=arguments.timeout / 3)
+            return await gossip_at(
+                address,
+                dialer=store.dialer,
+                credentials=store.credentials,
+                patience=arguments.timeout / 3,
+            )
         except (Unauthenticated, PermissionDenied):
-            # Where accounts are enabled only the leader can authenticate the client.
+            # This node may not know a new user yet. In an earlier release, it takes no logins.
             return await store.gossip()
         except (TransportError, Unavailable) as error:
             reason = error

@@ -11,6 +11,7 @@ import asyncio
 import json
 import sys
 from dataclasses import asdict
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -175,14 +176,12 @@ async def _move(store: ClusterStore, until: float) -> str:
 
 async def _members(store: ClusterStore, patience: float, until: float) -> Members:
     """Return the members that one of the nodes knows, if possible one that knows the leader."""
-    asked = await asyncio.gather(
-        *(members_at(each, dialer=store.dialer, patience=patience) for each in store.addresses),
-        return_exceptions=True,
-    )
+    ask = partial(members_at, dialer=store.dialer, credentials=store.credentials, patience=patience)
+    asked = await asyncio.gather(*map(ask, store.addresses), return_exceptions=True)
     found = [answer for answer in asked if isinstance(answer, Members)]
     if found:
         return max(found, key=lambda answer: answer.leader != 0)
-    # Where accounts are enabled, only the leader can authenticate the client.
+    # The client may still find a node. In an earlier release, only the leader takes logins.
     try:
         async with asyncio.timeout_at(until + HANDSHAKES * store.dialer.handshake_seconds):
             return await store.members()

@@ -147,10 +147,11 @@ async def gossip_at(
     *,
     tls: TlsConfig | None = None,
     dialer: Dialer | None = None,
+    credentials: Credentials | None = None,
     patience: float = 1.0,
 ) -> GossipMembers:
     """Return the members that a node sees through gossip. This needs no leader."""
-    async with _connected(address, 0, dialer or tls, patience) as node:
+    async with _connected(address, 0, dialer or tls, patience, credentials) as node:
         members = await node.ask(AskGossip)
         assert isinstance(members, GossipMembers)
         return members

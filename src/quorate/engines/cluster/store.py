@@ -157,6 +157,8 @@ class ClusterStore:
         self._process = OwningProcess()
         self._scope = TaskScope(self._failed)
         who = credentials.who if isinstance(credentials, DelegatedLogin) else credentials
+        self.credentials = who if isinstance(who, Credentials) else None
+        """For probes of single nodes, which log in by themselves."""
         self.login = Login(who, ports.background) if who else None
         """The login, also for clients that connect to other nodes than the leader."""
         self.dialer = Pathfinder(
