@@ -32,7 +32,7 @@ class BodyCanceller:
         self._cancellations_before = task.cancelling()
         self.generator = _iterated_generator(entering)
         self._has_cancelled = False
-        self.is_armed = True
+        self.is_armed: bool = True
         self.watch(held)
 
     def watch(self, held: HeldLock) -> None:

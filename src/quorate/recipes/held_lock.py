@@ -150,7 +150,7 @@ class Tenure:
         self.ticket = ticket
         self.caller = caller
         self.released_by: Caller | None = None
-        self.depth = 1
+        self.depth: int = 1
         """How often it has to be released. Only a re-entrant lock has more than 1."""
         self.blocks = 0
         """How many of these releases are up to the ends of `with` blocks."""

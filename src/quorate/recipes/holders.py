@@ -25,7 +25,7 @@ class Block:
         self.held: HeldLock | None = None
         """None before the block has the lock, and after its end."""
         self.canceller: BodyCanceller | None = None
-        self.is_paired = False
+        self.is_paired: bool = False
 
     def pair_with(self, statement: WithBlock | None) -> None:
         """Let the `__exit__` of a statement find this block."""

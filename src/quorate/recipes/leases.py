@@ -236,7 +236,7 @@ class LeaseKeeper:
         self._granting: WeakValueDictionary[float, SetupLock] = WeakValueDictionary()
         self._spare: dict[float, SharedLease] = {}
         """The unused leases, the least recently used first."""
-        self.is_closed = False
+        self.is_closed: bool = False
         """Whether it is closed for good, with its client."""
         follow_losses(store, self._give_up_all)
 

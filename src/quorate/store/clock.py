@@ -23,7 +23,7 @@ REFRESH_MS: Final = 30_000
 AskTime: TypeAlias = Callable[[], Awaitable[tuple[int, int] | None]]
 """Returns the earliest and the latest that the time may be; None if the servers don't say."""
 
-logger = logging.getLogger("quorate.client")
+logger: logging.Logger = logging.getLogger("quorate.client")
 
 
 def medians(times: Iterable[int]) -> tuple[int, int]:
