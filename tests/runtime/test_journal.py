@@ -17,7 +17,7 @@ from quorate.runtime.wal import GroupWrite
 from quorate.runtime.wal.batches import behind_snapshot
 from quorate.simulation.disk import VirtualFiles
 
-from .wal_cases import entry, open_wal, reopened
+from .wal_cases import entry, open_wal, reopened, segment_count
 
 
 class Hand(Background):
@@ -202,7 +202,7 @@ def test_a_group_that_writes_little_keeps_few_old_segments() -> None:
             while desk.hand.thread or desk.hand.kernel:
                 (desk.hand.thread or desk.hand.kernel).pop(0)()
                 await asyncio.sleep(0)
-            counts.append(desk.wal.segment_count)
+            counts.append(segment_count(desk.wal))
         assert max(counts) == PINNED_SEGMENTS_MAX
         assert min(counts[PINNED_SEGMENTS_MAX:]) < 4
         assert reopened(desk.files, 64 * 1024)[7].entries == old

@@ -24,7 +24,7 @@ from quorate.runtime.real.ports import RealClock, RealRandomness, ThreadBackgrou
 from quorate.runtime.wal import GroupWrite, Wal
 from quorate.simulation.disk import VirtualFiles
 
-from .wal_cases import entries
+from .wal_cases import entries, segment_count
 
 
 @pytest.fixture
@@ -132,7 +132,7 @@ def test_a_log_and_a_snapshot_live_on_a_real_disk(tmp_path: Path) -> None:
     wal.release(1, 91)
     wal.close()
     again, groups = Wal.open(files, str(tmp_path / "wal"), segment_bytes=4096)
-    assert again.segment_count < 5
+    assert segment_count(again) < 5
     assert groups[1].entries[-10:] == entries(91, 100, data=b"x" * 100)
     again.close()
 

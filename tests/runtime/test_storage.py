@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.engines import virtual_time
 from tests.examples import share_of
+from tests.runtime.wal_cases import segment_count
 
 from quorate.errors import StorageFailed
 from quorate.runtime.disk.storage import SLICE, SMALL_SLICE, SMALL_SLICE_BYTES, LoggedStorage
@@ -156,7 +157,7 @@ def test_the_log_deletes_entries_that_the_table_has(tmp_path: Path) -> None:
             await life.write([(b"\0\0%d" % number, bytes(2_000))])
         assert len(_read(life.storage, b"\0\0", 50)) == 200
         life.close()
-        assert life.wal.segment_count < 4
+        assert segment_count(life.wal) < 4
         table = LmdbTable(str(tmp_path / "table"))
         assert table.size_bytes > 100 * 2_000
         table.close()

@@ -8,14 +8,14 @@ from quorate.protocol.raft.messages import HardState
 from quorate.runtime.wal import GroupWrite, RecoveredGroup
 from quorate.simulation.disk import VirtualFiles
 
-from .wal_cases import DIRECTORY, SMALL, entries, entry, open_wal, reopened, segments
+from .wal_cases import DIRECTORY, SMALL, entries, entry, open_wal, reopened, segment_count, segments
 
 
 def test_a_new_log_is_empty_and_has_a_reserve() -> None:
     files = VirtualFiles()
     wal, groups = open_wal(files)
     assert groups == {}
-    assert (wal.last_batch, wal.segment_count, wal.sync_count) == (0, 1, 0)
+    assert (wal.last_batch, segment_count(wal), wal.sync_count) == (0, 1, 0)
     assert f"{DIRECTORY}/wal-reserve.log" in files.paths()
     assert f"{DIRECTORY}/wal-{1:016x}.log" in files.paths()
 
@@ -167,7 +167,7 @@ def test_the_log_rolls_over_and_reads_back_across_segments() -> None:
     wal, _ = open_wal(files)
     for index in range(1, 101):
         wal.append([GroupWrite(1, HardState(1, 1, index), [entry(index, data=b"x" * 100)])])
-    assert wal.segment_count > 5
+    assert segment_count(wal) > 5
     assert reopened(files)[1].entries == entries(1, 100, data=b"x" * 100)
 
 
@@ -197,7 +197,7 @@ def test_an_append_to_a_prepared_segment_writes_no_zeros() -> None:
     before = files.sync_count
     wal.append([GroupWrite(1, entries=[entry(1, data=b"x" * 1200)])])
     wal.append([GroupWrite(1, entries=[entry(2, data=b"x" * 1200)])])
-    assert wal.segment_count == 2
+    assert segment_count(wal) == 2
     assert files.sync_count == before + 2
     assert not wal.prepared
 
@@ -211,7 +211,7 @@ def test_a_prepared_segment_is_found_again_after_a_restart() -> None:
     after = files.crash(lambda: False)
     again, groups = open_wal(after)
     assert again.prepared
-    assert again.segment_count == 1
+    assert segment_count(again) == 1
     assert groups[1].entries == entries(1, 2)
 
 
@@ -220,11 +220,11 @@ def test_release_deletes_unneeded_segments() -> None:
     wal, _ = open_wal(files)
     for index in range(1, 51):
         wal.append([GroupWrite(1, HardState(1, 1, index), [entry(index, data=b"x" * 100)])])
-    many = wal.segment_count
+    many = segment_count(wal)
     wal.append([GroupWrite(1, snapshot=(40, 1))])
-    assert wal.segment_count == many
+    assert segment_count(wal) == many
     wal.release(1, 36)
-    assert wal.segment_count < many
+    assert segment_count(wal) < many
     held = reopened(files)[1]
     assert held.snapshot == (40, 1)
     assert held.hard_state == HardState(1, 1, 50)
@@ -240,7 +240,7 @@ def test_a_release_is_remembered_from_the_next_segment_on() -> None:
     wal.release(1, 8)
     assert len(reopened(files)[1].entries) == 9
     wal.append([GroupWrite(2, entries=entries(10, 10, data=b"x" * 1800))])
-    assert wal.segment_count == 2
+    assert segment_count(wal) == 2
     assert reopened(files)[1].entries == entries(8, 9)
 
 
@@ -263,11 +263,11 @@ def test_an_idle_group_keeps_segments_until_its_entries_are_appended_again() -> 
         wal.append([GroupWrite(1, entries=[entry(index, data=b"x" * 100)])])
     wal.append([GroupWrite(1, snapshot=(50, 1))])
     wal.release(1, 51)
-    assert wal.pinning() == {1: 0, 7: wal.segment_count}
-    assert wal.segment_count > 3
+    assert wal.pinning() == {1: 0, 7: segment_count(wal)}
+    assert segment_count(wal) > 3
     wal.append([GroupWrite(7, entries=entries(2, 2))])
     wal.release(7, 2)
-    assert wal.segment_count == 1
+    assert segment_count(wal) == 1
     assert wal.pinning() == {1: 0, 7: 1}
     groups = reopened(files)
     assert groups[7] == RecoveredGroup(HardState(3, 2, 2), entries(2, 2), (1, 1))

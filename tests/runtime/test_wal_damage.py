@@ -16,7 +16,7 @@ from quorate.runtime.wal import GroupWrite, RecoveredGroup, Wal, batches, record
 from quorate.runtime.wal.records import RecordKind
 from quorate.simulation.disk import VirtualFiles
 
-from .wal_cases import DIRECTORY, entries, entry, open_wal, segments
+from .wal_cases import DIRECTORY, entries, entry, open_wal, segment_count, segments
 
 BATCHES = 11
 SEGMENT = 512
@@ -296,12 +296,12 @@ def test_after_an_incomplete_rollover_the_previous_segment_is_used() -> None:
     files.open(last).write(40, bytes(SEGMENT - 40))
     wal, groups = open_wal(files, SEGMENT)
     assert groups == expected(batches)
-    assert wal.segment_count == 2
+    assert segment_count(wal) == 2
     assert wal.prepared
     assert files.crash(lambda: False).content(last) == bytes(SEGMENT)
     following = entry(batches + 1, data=b"n" * 300)
     wal.append([GroupWrite(1, entries=[following])])
-    assert wal.segment_count == 3
+    assert segment_count(wal) == 3
     _, again = open_wal(files.crash(lambda: False), SEGMENT)
     assert again[1].entries == [*expected(batches)[1].entries, following]
 

@@ -13,7 +13,7 @@ from quorate.protocol.raft.messages import Entry, EntryKind, HardState
 from quorate.runtime.wal import GroupWrite, RecoveredGroup, Wal
 from quorate.simulation.disk import Draw, PowerLost, VirtualFiles, random_draw
 
-from .wal_cases import DIRECTORY, SMALL, entries, entry, open_wal, reopened
+from .wal_cases import DIRECTORY, SMALL, entries, entry, open_wal, reopened, segment_count
 
 
 def accepted(wal: Wal, new: Entry) -> bool:
@@ -76,7 +76,7 @@ def test_a_rollover_read_from_the_page_cache_is_made_durable_with_its_opening() 
     with pytest.raises(StorageFailed):
         wal.append([GroupWrite(1, entries=entries(2, 2, data=b"y" * 600))])
     again, groups = open_wal(files)
-    assert again.segment_count == 2
+    assert segment_count(again) == 2
     assert reopened(files) == groups
     assert [held.index for held in groups[1].entries] == [1, 2]
 
@@ -106,7 +106,7 @@ def test_votes_and_configurations_use_the_reserve_on_a_full_disk() -> None:
     for term in range(2, 12):
         essential = entry(term, term, b"c" * 60, EntryKind.CONFIGURATION)
         wal.append([GroupWrite(1, HardState(term, 1, 0), [essential])])
-    assert wal.segment_count == 2
+    assert segment_count(wal) == 2
     assert not wal.prepared
     with pytest.raises(DiskFull):
         wal.append([GroupWrite(1, entries=[entry(12)])])

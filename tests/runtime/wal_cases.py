@@ -40,3 +40,8 @@ def segments(files: VirtualFiles) -> list[str]:
         for path in files.paths()
         if path.startswith(f"{DIRECTORY}/wal-") and path.endswith(".log") and "reserve" not in path
     ]
+
+
+def segment_count(wal: Wal) -> int:
+    """Return the number of segments with records."""
+    return len(wal._segments)

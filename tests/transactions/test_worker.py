@@ -160,7 +160,7 @@ def test_no_command_commits_half() -> None:
             async with worker(client):
                 await parked(client)
             assert not await client.transactions.cancel("decided")
-            with pytest.raises(InvalidRequest, match="would roll back part 1"):
+            with pytest.raises(InvalidRequest, match="no worker would commit part 1"):
                 await client.transactions.forget("decided")
             await client.transactions.skip("decided", 1)
             await client.transactions.forget("decided")

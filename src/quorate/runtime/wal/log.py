@@ -108,11 +108,6 @@ class Wal:
         return sum(segment.size for segment in self._segments) + self._spares.size_bytes
 
     @property
-    def segment_count(self) -> int:
-        """The number of segments with records."""
-        return len(self._segments)
-
-    @property
     def last_batch(self) -> int:
         """The number of the last durable batch, or 0 before the first."""
         return self._synced_batch
