@@ -6,13 +6,12 @@ import re
 import textwrap
 from pathlib import Path
 from statistics import mode
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
-from benchmarks import tail
 from benchmarks.machine import STOLEN_MAX
-from benchmarks.report import Table, cell, markdown
+from benchmarks.report import OURS, Table, cell, markdown
 
 ROOT: Final = Path(__file__).parents[1]
 RESULTS: Final = ROOT / "benchmarks" / "results.json"
@@ -20,97 +19,52 @@ TEMPLATE: Final = ROOT / "benchmarks" / "page.md"
 PAGE: Final = ROOT / "docs" / "benchmarks.md"
 README: Final = ROOT / "README.md"
 HEADLINE: Final = re.compile(r"(?<=<!-- written by make bench -->\n).*?(?=<!-- end -->)", re.DOTALL)
+
+
+class Headline(NamedTuple):
+    """A figure of the README. Both systems have like clients, and promise the same."""
+
+    benchmark: str
+    row: str
+    peer: str
+    label: str
+    peer_label: str
+
+
 HEADLINE_ROWS: Final = (
-    (
-        "etcd_gateway",
-        "puts/s, 256 in flight",
-        "etcd",
-        "key puts/s, 256 in flight, both with etcd's client",
+    Headline(
+        *("etcd_gateway", "puts/s, 256 in flight", "etcd"),
+        *("key puts/s, 256 in flight, both with etcd's client", "etcd"),
     ),
-    (
-        "coordination",
-        "puts/s, 256 in flight",
-        "etcd",
-        "key puts/s, 256 in flight, each with its native client",
+    Headline(
+        *("coordination", "no writes after kill -9 (s)", "zookeeper"),
+        *("time without writes after the leader is killed (s)", "ZooKeeper"),
     ),
-    ("coordination", "no writes after kill -9 (s)", "zookeeper", "failover (s)"),
-    ("coordination", "lock and release (ms)", "etcd", "lock and release (ms)"),
-    (
-        "maps.equals",
-        "get, 64 in flight",
-        "cassandra",
-        "map: quorum gets/s, 64 in flight, native clients",
+    Headline(
+        *("znodes", "lock hand-overs/s, kazoo", "zookeeper"),
+        *("lock handovers/s, both with kazoo", "ZooKeeper"),
     ),
-    (
-        "maps.equals",
-        "get, 1 in flight",
-        "cassandra",
-        "map: quorum gets/s, one at a time, native clients",
+    Headline(
+        *("tasks", "tasks/s, blocking, one at a time", "Procrastinate"),
+        *("tasks/s, one at a time, both on one PostgreSQL", "Procrastinate"),
     ),
-    (
-        "maps.equals",
-        "put, 1 in flight",
-        "cassandra",
-        "map: quorum puts/s, one at a time, native clients",
+    Headline(
+        *("maps.equals", "put, 1 in flight", "cassandra"),
+        *("map puts/s at quorum, one at a time", "Cassandra"),
     ),
-    ("maps", "get QUORUM, 1 in flight", "redis always", "map: gets/s, one at a time"),
-    ("blocking", "SQL read", "postgresql", "database: reads/s, one blocking call at a time"),
-    ("database", "insert, 64 in flight", "postgresql", "database: inserts/s, 64 in flight"),
-    (
-        "database",
-        "transfer, 64 in flight",
-        "postgresql",
-        "database: bank transfers/s, 64 in flight",
+    Headline(
+        *("blocking", "SQL insert", "postgresql"),
+        *("SQL inserts/s, one at a time", "PostgreSQL, replicated"),
     ),
-    ("files", "read, MiB/s", "juicefs", "files: read (MiB/s)"),
-    ("files.minio", "put 1 MiB, objects/s", "minio", "S3: puts/s of 1 MiB, one node each"),
-    ("transactions", "saga of three steps, 64 at once", "DBOS", "sagas/s, 64 in flight"),
-    (
-        "transactions",
-        "one database, with undo, 64 at once",
-        "a local transaction",
-        "automatic undo: transactions/s, 64 in flight",
+    Headline(
+        *("files.minio", "put 1 MiB, objects/s", "minio"),
+        *("S3 puts/s of 1 MiB, one node each", "MinIO"),
     ),
-    (
-        "streams.kafka",
-        "produced a second, 1 KiB, beside synced",
-        "Kafka, synced",
-        "streams: 1 KiB messages produced/s, both with Kafka's client",
+    Headline(
+        *("streams.kafka", "produced a second, 1 KiB, beside synced", "Kafka, synced"),
+        *("messages/s of 1 KiB, both with Kafka's producer", "Kafka, syncing as we do"),
     ),
-    (
-        "streams.kafka",
-        "consumed a second, 1 KiB",
-        "Kafka as shipped",
-        "streams: 1 KiB messages consumed/s, both with Kafka's client",
-    ),
-    ("streams", "produced a second, one at a time", "Redis", "streams: messages/s, one at a time"),
-    (
-        "znodes",
-        "writes/s, 256 in flight, raw client",
-        "zookeeper",
-        "znodes: writes/s, 256 in flight, both with a raw client",
-    ),
-    (
-        "znodes",
-        "lock hand-overs/s, kazoo",
-        "zookeeper",
-        "znodes: lock handovers/s, both with kazoo",
-    ),
-    ("sorting", "1 GiB, 1 GiB of memory (MB/s)", "DuckDB", "sorting 1 GiB of lines (MB/s)"),
 )
-"""For the README: a benchmark, a row of its first table, the peer, and the README's label."""
-PEER_NAMES: Final = {
-    "zookeeper": "ZooKeeper",
-    "redis always": "Redis, not replicated",
-    "postgresql": "PostgreSQL",
-    "cassandra": "Cassandra",
-    "juicefs": "JuiceFS, not replicated",
-    "minio": "MinIO",
-    "Kafka, synced": "Kafka, syncing as we do",
-    "Kafka as shipped": "Kafka",
-}
-P99: Final = "… their 99th percentile, with our checkpoints (ms)"
-"""The README's label for the row that follows a headline row, if its table has one."""
 LOWER_IS_BETTER: Final = ("(s)", "(ms)")
 
 
@@ -145,7 +99,7 @@ def save(results: Results) -> None:
 def page(results: Results) -> str:
     """Return the page with all figures."""
     usual = mode(map(_setup, results.values()))
-    sections = [_section(run, table, usual) for run in results.values() for table in run.tables]
+    sections = [_sections(run, usual) for run in results.values()]
     intro = _wrapped(f"Unless a table says otherwise, it was measured {usual}.")
     return TEMPLATE.read_text(encoding="utf-8").replace("{tables}", "\n\n".join([intro, *sections]))
 
@@ -153,24 +107,21 @@ def page(results: Results) -> str:
 def readme(results: Results) -> str:
     """Return the README with the headline figures of these results."""
     text = README.read_text(encoding="utf-8")
-    lines = ["| | Quorate | baseline | baseline system | |", "|---|---:|---:|---|---|"]
-    for benchmark, name, peer, label in HEADLINE_ROWS:
-        rows = results[benchmark].tables[0].rows if benchmark in results else ()
-        for row_label, shown_label in ((name, label), (tail.p99_of(name), P99)):
-            values = next((row.values for row in rows if row.label == row_label), {})
-            ours, theirs = values.get("quorate"), values.get(peer)
-            if isinstance(ours, float) and isinstance(theirs, float):
-                is_behind = (
-                    ours > theirs if shown_label.endswith(LOWER_IS_BETTER) else ours < theirs
-                )
-                shown = (shown_label, cell(ours), cell(theirs), PEER_NAMES.get(peer, peer))
-                lines.append(f"| {' | '.join(shown)} | {'**behind**' if is_behind else ''} |")
-    machines = {results[name].machine for name, *_ in HEADLINE_ROWS if name in results}
+    lines = ["| | Quorate | peer | | |", "|---|---:|---:|---|---|"]
+    for each in HEADLINE_ROWS:
+        rows = (row for table in results[each.benchmark].tables for row in table.rows)
+        values = next(row.values for row in rows if row.label == each.row)
+        ours, theirs = values[OURS], values.get(each.peer)
+        if isinstance(ours, float) and isinstance(theirs, float):
+            is_behind = ours > theirs if each.label.endswith(LOWER_IS_BETTER) else ours < theirs
+            shown = (each.label, cell(ours), cell(theirs), each.peer_label)
+            lines.append(f"| {' | '.join(shown)} | {'**behind**' if is_behind else ''} |")
+    machines = {results[each.benchmark].machine for each in HEADLINE_ROWS}
     machine = min(machines) if len(machines) == 1 else "not the same one for every row"
     how = (
-        f"We measured three nodes and their client on one machine ({machine}), with "
-        "[the compiled build](docs/install.md#the-compiled-build). A plain install is 10 to 20 % "
-        "slower on puts."
+        "Unless a row says otherwise, each system has three nodes, and syncs a write before it "
+        f"answers. They and their client shared one machine ({machine}). Quorate ran as "
+        "[the compiled build](docs/install.md#the-compiled-build)."
     )
     return HEADLINE.sub(lambda _: "\n".join([_wrapped(how), "", *lines, ""]), text)
 
@@ -180,17 +131,19 @@ def _setup(run: Run) -> str:
     return f"on {run.machine}, with {build} of commit {run.commit}"
 
 
-def _section(run: Run, table: Table, usual_setup: str) -> str:
-    how = f"Measured by `{run.command}`"
+def _sections(run: Run, usual_setup: str) -> str:
+    which = "Measured" if len(run.tables) == 1 else f"These {len(run.tables)} tables were measured"
+    how = f"{which} by `{run.command}`"
     how += "." if _setup(run) == usual_setup else f" {_setup(run)}."
     if run.stolen > STOLEN_MAX:
         how += (
             f" These figures are **inconclusive**: other virtual machines took {run.stolen:.0f} % "
             "of the CPU time."
         )
-    return "\n\n".join(
-        [f"## {table.title}", _wrapped(table.method), markdown(table), _wrapped(how)]
+    tables = (
+        f"## {each.title}\n\n{_wrapped(each.method)}\n\n{markdown(each)}" for each in run.tables
     )
+    return "\n\n".join([*tables, _wrapped(how)])
 
 
 def _wrapped(text: str) -> str:

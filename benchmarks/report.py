@@ -100,13 +100,14 @@ def row(metric: Metric, samples: Samples) -> Row:
     return Row(metric.name, metric.label, dict(medians), ratio, goal, reached)
 
 
-def markdown(shown: Table) -> str:
+def markdown(shown: Table, *, with_goals: bool = False) -> str:
     """Return the rows of a table. Columns that would be empty are left out."""
     columns = {"": [each.label.strip() for each in shown.rows]}
     columns |= {peer: [cell(each.values.get(peer)) for each in shown.rows] for peer in shown.peers}
     columns["ratio"] = [f"{each.ratio:.2f}" if each.ratio else "" for each in shown.rows]
-    missed = {False: ", **missed**", True: "", None: ""}
-    columns["goal"] = [each.goal + missed[each.reached] for each in shown.rows]
+    if with_goals:
+        missed = {False: ", **missed**", True: "", None: ""}
+        columns["goal"] = [each.goal + missed[each.reached] for each in shown.rows]
     columns = {name: cells for name, cells in columns.items() if any(cells)}
     lines = [
         list(columns),
@@ -143,7 +144,7 @@ def with_warning(shown: Table) -> Table:
 def publish(tables: Sequence[Table], output: Path | None) -> int:
     """Print tables, and write them to `output`. Return 1 if Quorate has no number in a row."""
     for each in tables:
-        print(f"\n{each.title}\n\n{markdown(each)}", flush=True)
+        print(f"\n{each.title}\n\n{markdown(each, with_goals=True)}", flush=True)
     if output is not None:
         output.write_bytes(msgspec.json.encode([with_warning(each) for each in tables]))
     empty = [

@@ -17,14 +17,15 @@ AT_MOST = Metric("syncs", "syncs", higher=False, limit=2.05)
 
 
 @pytest.mark.parametrize("metric", [QUICKER, MORE])
-def test_a_missed_goal_is_reported_and_fails_nothing(metric: Metric) -> None:
+def test_a_missed_goal_is_reported_and_fails_nothing(metric: Metric, capsys) -> None:
     ours, best, worst = (2.0, 1.0, 9.0) if metric is QUICKER else (1.0, 2.0, 0.1)
     name = metric.name
     samples = {"quorate": {name: [ours]}, "etcd": {name: [best]}, "zookeeper": {name: [worst]}}
     measured = table("title", "method", samples, [metric])
     assert (measured.rows[0].ratio, measured.rows[0].reached) == (0.5, False)
-    assert "**missed**" in markdown(measured)
     assert publish([measured], None) == 0
+    assert "**missed**" in capsys.readouterr().out
+    assert "missed" not in markdown(measured)
 
 
 def test_a_peer_that_lacks_a_recipe_is_left_out_of_its_line() -> None:
@@ -49,6 +50,12 @@ def test_the_pages_show_the_recorded_results() -> None:
     assert results
     assert page.PAGE.read_text(encoding="utf-8") == page.page(results)
     assert page.README.read_text(encoding="utf-8") == page.readme(results)
+
+
+def test_the_readme_has_eight_figures_and_says_where_we_are_behind() -> None:
+    rows = page.HEADLINE.search(page.readme(page.load()))[0].split("---|\n")[1].splitlines()
+    assert len(rows) == len(page.HEADLINE_ROWS) == 8
+    assert any("**behind**" in each for each in rows)
 
 
 def test_no_other_page_has_measured_rates() -> None:

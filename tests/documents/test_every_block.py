@@ -45,7 +45,7 @@ WEB = SAME_PROGRAM.format("transactions/test_web_guide.py")
 EXEMPT = {
     ("ARCHITECTURE.md", "the interface"): "a diagram",
     ("docs/internals/sorting.md", "run 1"): "a diagram",
-    ("README.md", "make test"): "it runs these tests",
+    ("README.md", "make test"): "it runs these tests; system/test_installing.py does the rest",
     ("docs/internals/testing.md", "run_as.sh user"): "it runs these tests",
     ("docs/internals/testing.md", "UNITS=fuzz"): "it takes 40 minutes; fuzz/ runs the same targets",
     ("docs/internals/mutation-gate.md", "tests.mutation.gate"): "a part of make proof",
