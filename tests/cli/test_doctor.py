@@ -21,6 +21,7 @@ from tests.shared_servers import SharedServers
 from tests.system.small_disks import fill, mount, mountable, unmount
 from tests.waiting import until
 
+import quorate
 from quorate.doctor.examination import examine_cluster
 from quorate.local_cluster import LocalCluster, free_ports
 from quorate.node import Node, NodeConfig
@@ -351,7 +352,7 @@ def test_nodes_of_different_versions_are_found(
         found = warnings(capsys, "--url", cluster.url)
     finally:
         cluster.stop()
-    assert "node1 has 0.1.0, node2 has 9.9" in found
+    assert f"node1 has {quorate.__version__}, node2 has 9.9" in found
 
 
 @pytest.mark.soak

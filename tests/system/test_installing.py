@@ -18,17 +18,18 @@ from tests.system import ordinary_user
 
 ROOT = Path(__file__).parents[2]
 README, PAGE = ((ROOT / name).read_text() for name in ("README.md", "docs/install.md"))
-EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+EXTRAS = PROJECT["optional-dependencies"]
 LINES = {
     line.partition("  #")[0].strip(): None
     for script in re.findall(r"```sh\n(.*?)```", README + PAGE, re.DOTALL)
     for line in script.splitlines()
 }
-FROM_A_WHEEL = "pip wheel --no-deps . && pip install quorate-*.whl"
-FOR_POSTGRESQL = 'pip wheel --no-deps . && pip install "$(echo quorate-*.whl)[postgresql]"'
-# They share one environment, so those with fewer extras come first.
-ORDERED = sorted(
-    [FROM_A_WHEEL, FOR_POSTGRESQL, *LINES], key=lambda each: ("[all]" in each, "[" in each)
+FROM_A_WHEEL = 'pip install "$(echo ../dist/quorate-*.whl)"'
+FOR_POSTGRESQL = (
+    'pip install "$(echo ../dist/quorate-*.whl)[postgresql]"',
+    'pip install "$(echo ../dist/quorate-*.tar.gz)[postgresql]"',
+    'pip install "quorate[postgresql] @ git+file://localhost$PWD"',
 )
 
 
@@ -40,28 +41,52 @@ def run(*command: str | Path, **options) -> str:
 
 @pytest.fixture(scope="module")
 def place() -> Iterator[Path]:
-    """A directory with a clone of the tree as it is now, and an empty environment with pip."""
+    """A directory with a clone of the tree as it is now, and its wheel and archive in `dist`."""
     with ordinary_user.directory() as directory:
         clone = directory / "quorate"
         shutil.copytree(ROOT / "src", clone / "src", ignore=shutil.ignore_patterns("__pycache__"))
-        for name in ("pyproject.toml", "README.md", "LICENSE", ".gitignore"):
+        for name in ("pyproject.toml", "README.md", "CHANGELOG.md", "LICENSE", ".gitignore"):
             shutil.copy(ROOT / name, clone)
         git = ("git", "-C", clone, "-c", "user.name=Test", "-c", "user.email=test@example.org")
         for command in (("init",), ("add", "."), ("commit", "--message", "Begin")):
             run(*git, *command)
-        run(sys.executable, "-m", "venv", "--without-pip", directory / "env")
-        run(sys.executable, "-m", "pip", "--python", directory / "env/bin/python", "install", "pip")
+        run(sys.executable, "-m", "build", "--outdir", directory / "dist", clone)
         yield directory
+
+
+@pytest.fixture
+def binaries(place: Path) -> Iterator[Path]:
+    """The programs of a new environment, which has only pip."""
+    run(sys.executable, "-m", "venv", "--without-pip", place / "env")
+    run(sys.executable, "-m", "pip", "--python", place / "env/bin/python", "install", "pip")
+    yield place / "env/bin"
+    shutil.rmtree(place / "env")
+
+
+@pytest.mark.system
+@pytest.mark.slow
+def test_twine_accepts_the_wheel_and_the_source_archive(place: Path) -> None:
+    version = PROJECT["version"]
+    files = sorted((place / "dist").iterdir())
+    names = [f"quorate-{version}-py3-none-any.whl", f"quorate-{version}.tar.gz"]
+    assert [each.name for each in files] == names
+    assert run(sys.executable, "-m", "twine", "check", "--strict", *files).count("PASSED") == 2
+
+
+def test_the_chart_the_guide_and_the_changelog_have_the_version_of_the_package() -> None:
+    version = PROJECT["version"]
+    assert f'appVersion: "{version}"' in (ROOT / "packaging/helm/quorate/Chart.yaml").read_text()
+    assert f"quorate:{version}" in (ROOT / "docs/how-to/kubernetes.md").read_text()
+    assert re.findall(r"^## (.*)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0] == version
 
 
 @pytest.mark.system
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("line", rest_in_soak(ORDERED, 2))
+@pytest.mark.parametrize("line", rest_in_soak([*FOR_POSTGRESQL, FROM_A_WHEEL, *LINES], 1))
 def test_the_first_program_runs_after_an_install_line(
-    place: Path, line: str, shared_servers
+    place: Path, binaries: Path, line: str, shared_servers
 ) -> None:
-    binaries = place / "env/bin"
     kept = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     environment = {
         **kept,
@@ -69,7 +94,6 @@ def test_the_first_program_runs_after_an_install_line(
         "PIP_CONSTRAINT": str(ROOT / "tools/constraints.txt"),
         "PIP_NO_COMPILE": "false",  # to pip, this turns compiling off
     }
-    run(binaries / "pip", "uninstall", "--yes", "quorate", env=environment)
     run("bash", "-euc", line, cwd=place / "quorate", env=environment)
     (program,) = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
     other_urls = ["memory:"]

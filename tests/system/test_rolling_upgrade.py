@@ -35,8 +35,9 @@ WITHOUT_LINEAGES = "a61d43b"
 OLDEST = "47cb391"
 """The first version whose data later ones open. It has no databases and files."""
 ALL = ("write", "count", "map", "database", "file")
-ORDER = ("current", "earlier")
-"""The nodes are upgraded, and then go back."""
+FOR_GOOD = ("current",)
+AND_BACK = ("current", "earlier")
+"""The nodes are upgraded with --keep-formats, and then go back."""
 BALANCE = 1_000
 ROUNDS = 10
 """How much of each kind of work is done between two steps."""
@@ -125,18 +126,20 @@ async def replace(node: LocalNode, cluster: LocalCluster, *options: str) -> None
 
 
 @pytest.mark.parametrize(
-    ("version", "kinds"),
+    ("version", "kinds", "order"),
     [
-        pytest.param(WITH_ENGINES, (*ALL, "topic", "znode"), id="with engines"),
-        pytest.param(WITH_STREAMS, (*ALL, "topic", "znode"), id="with streams"),
-        pytest.param(WITHOUT_TRANSACTIONS, ALL, id="without transactions"),
-        pytest.param(WITHOUT_LINEAGES, ALL, id="without lineages"),
-        pytest.param(OLDEST, ALL[:3], id="oldest"),
+        pytest.param(WITH_ENGINES, (*ALL, "topic", "znode"), FOR_GOOD, id="0.1 for good"),
+        pytest.param(WITH_ENGINES, (*ALL, "topic", "znode"), AND_BACK, id="with engines"),
+        pytest.param(WITH_STREAMS, (*ALL, "topic", "znode"), AND_BACK, id="with streams"),
+        pytest.param(WITHOUT_TRANSACTIONS, ALL, AND_BACK, id="without transactions"),
+        pytest.param(WITHOUT_LINEAGES, ALL, AND_BACK, id="without lineages"),
+        pytest.param(OLDEST, ALL[:3], AND_BACK, id="oldest"),
     ],
 )
 def test_clients_do_not_notice_an_upgrade(
     version: str,
     kinds: Sequence[str],
+    order: Sequence[str],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -150,11 +153,12 @@ def test_clients_do_not_notice_an_upgrade(
             if "database" in kinds:
                 await open_accounts(client)
             async with clients(cluster.url, kinds, sources) as running:
-                for source in map(sources.__getitem__, ORDER):
+                for source in map(sources.__getitem__, order):
                     monkeypatch.setenv("PYTHONPATH", source)
                     for node in cluster.nodes:
                         await asyncio.gather(*(each.go_on() for each in running.values()))
-                        await replace(node, cluster, *["--keep-formats"] * (source != earlier))
+                        keeps_formats = order == AND_BACK and source != earlier
+                        await replace(node, cluster, *["--keep-formats"] * keeps_formats)
                         assert package_of(node) == source
                 await asyncio.gather(*(each.go_on() for each in running.values()))
                 done = {name: await each.end() for name, each in running.items()}
