@@ -1,7 +1,7 @@
 """Show the nodes, any unavailable or under-replicated data, and how many nodes may still fail.
 
-Exits with 1 if a node is unhealthy or rebalancing blocks the maps, and with 3 if data is
-unavailable.
+Exits with 1 if a node is unhealthy, the store is sealed, or a migration has locked the maps. Exits
+with 3 if there is no leader, or if data is unavailable, read-only or partly restored.
 """
 
 from __future__ import annotations

@@ -87,9 +87,9 @@ class SyncDistributedTransaction(DistributedTransactionBody, Blocking[Distribute
     def consume(self, messages: Message[Any] | Sequence[Message[Any]]) -> None:
         """Mark a message, or a list from `batches()`, as consumed, atomically with the commit.
 
-        Pass the last one that you got; lists are much faster. If the transaction is undone, the
-        messages are delivered again. You get TransactionConflict if the consumer has lost their
-        partition, or if the transaction for an earlier message did not commit.
+        Pass the message or the list that you got last; lists are much faster. If the transaction is
+        undone, the messages are delivered again. You get TransactionConflict if the consumer has
+        lost their partition, or if the transaction for an earlier message did not commit.
         """
         self._portal.run(lambda: self._wrapped.consume(messages))
 
