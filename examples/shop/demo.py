@@ -61,7 +61,7 @@ def start_cluster(stack: ExitStack) -> Any:
 
 
 with ExitStack() as stack:
-    cluster = {"url": sys.argv[1], "nodes": []} if sys.argv[1:] else start_cluster(stack)
+    cluster: Any = {"url": sys.argv[1], "nodes": []} if sys.argv[1:] else start_cluster(stack)
     os.environ["QUORATE_URL"] = cluster["url"]
     # Only now, since they read QUORATE_URL.
     from audit import audit, total
