@@ -63,8 +63,8 @@ def test_it_logs_what_it_takes_over_and_ends(caplog: pytest.LogCaptureFixture) -
         asyncio.run(main())
     assert sent == ["noted"]  # that the action is gone does not matter
     assert caplog.messages == [
-        "transaction 'trip' is taken over, since its process has ended: it is undone",
-        "transaction 'trip' has ended: it was undone",
+        "undoing transaction 'trip', because its process has ended",
+        "transaction 'trip' was undone",
     ]
 
 
