@@ -198,7 +198,7 @@ class PlainKeyClient(NodeKeyClient):
 
     def __init__(self, router: Router, ports: Ports) -> None:
         self.router = router
-        self.puts = PlainPuts(router, ports.clock)
+        self.puts: PlainPuts = PlainPuts(router, ports.clock)
         self._gets = Batches[bytes, Found | None](asyncio.get_running_loop(), self._flush_gets)
 
     def get(self, encoded_key: bytes, level: MapConsistency | None) -> asyncio.Future[Found | None]:

@@ -37,11 +37,11 @@ class DirectCall(Generic[Result]):
     result: Result
     is_accepted = False
     """Whether the caller's thread has taken the answer, and has the `result`."""
-    may_be_sent = False
-    is_recalled = False
+    may_be_sent: bool = False
+    is_recalled: bool = False
     on_recall: Callable[[], None] | None = None
     task: asyncio.Task[Result] | None = None
-    is_adopted = False
+    is_adopted: bool = False
     """Whether the loop has taken over."""
     _is_asking = _has_ended = _must_close = False
 

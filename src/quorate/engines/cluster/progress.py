@@ -36,9 +36,9 @@ class Progress:
 
     def __init__(self, timeout: float, whole: Progress | None = None) -> None:
         self._whole = whole or self
-        self.moved_at = -math.inf
+        self.moved_at: float = -math.inf
         """When a backlog has last advanced, by the loop's clock."""
-        self.backlogs = 0
+        self.backlogs: int = 0
         """How many have ended."""
         self._timeout = timeout
 
