@@ -107,21 +107,22 @@ def page(results: Results) -> str:
 def readme(results: Results) -> str:
     """Return the README with the headline figures of these results."""
     text = README.read_text(encoding="utf-8")
-    lines = ["| | Quorate | peer | | |", "|---|---:|---:|---|---|"]
+    lines = ["| | Quorate | peer | the peer is |", "|---|---:|---:|---|"]
     for each in HEADLINE_ROWS:
         rows = (row for table in results[each.benchmark].tables for row in table.rows)
         values = next(row.values for row in rows if row.label == each.row)
         ours, theirs = values[OURS], values.get(each.peer)
         if isinstance(ours, float) and isinstance(theirs, float):
             is_behind = ours > theirs if each.label.endswith(LOWER_IS_BETTER) else ours < theirs
-            shown = (each.label, cell(ours), cell(theirs), each.peer_label)
-            lines.append(f"| {' | '.join(shown)} | {'**behind**' if is_behind else ''} |")
+            own = f"**behind:** {cell(ours)}" if is_behind else cell(ours)
+            lines.append(f"| {each.label} | {own} | {cell(theirs)} | {each.peer_label} |")
     machines = {results[each.benchmark].machine for each in HEADLINE_ROWS}
     machine = min(machines) if len(machines) == 1 else "not the same one for every row"
     how = (
         "Unless a row says otherwise, each system has three nodes, and syncs a write before it "
         f"answers. They and their client shared one machine ({machine}). Quorate ran as "
-        "[the compiled build](docs/install.md#the-compiled-build)."
+        "[the compiled build](docs/install.md#the-compiled-build); `pip install .` gives pure "
+        "Python, which is 10 to 20 % slower on puts."
     )
     return HEADLINE.sub(lambda _: "\n".join([_wrapped(how), "", *lines, ""]), text)
 

@@ -55,7 +55,7 @@ def test_the_pages_show_the_recorded_results() -> None:
 def test_the_readme_has_eight_figures_and_says_where_we_are_behind() -> None:
     rows = page.HEADLINE.search(page.readme(page.load()))[0].split("---|\n")[1].splitlines()
     assert len(rows) == len(page.HEADLINE_ROWS) == 8
-    assert any("**behind**" in each for each in rows)
+    assert any("**behind:**" in each for each in rows)
 
 
 def test_no_other_page_has_measured_rates() -> None:

@@ -34,6 +34,7 @@ def test_typed_values_are_json_on_the_command_line(
         map_ = client.map(NAME, values=dict)
         map_["ann"] = {"age": 10}
         assert users("get", "ann", "--values", "typed").out == '{"age": 10}\n'
+        assert "--values typed" in users("get", "ann", "--json").error
         assert users("put", "bob", '{"age": 11}', "--values", "typed").code == 0
         assert map_["bob"] == {"age": 11}
         shown = users("scan", "--values", "typed", "--json").out.splitlines()

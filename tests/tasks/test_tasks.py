@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import importlib
+import sys
 import threading
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -24,6 +26,7 @@ from quorate import (
     TaskMissing,
 )
 from quorate.tasks import Retry, current_task, transitions
+from quorate.transactions.encoding.imports import find
 
 DAY = 24 * 3600
 
@@ -553,3 +556,37 @@ async def test_a_key_that_is_no_task_stops_no_worker(world) -> None:
     await world.client.kv.put("quorate.tasks/default/work/queued/00/0", b"\xc1")
     world.worker()
     await (await world.tasks.start(notes)).result(timeout=1)
+
+
+SCRIPT = """
+import quorate
+
+@quorate.task
+def add(a, b):
+    return a + b
+
+with quorate.Client("memory:") as client:
+    client.tasks.start(add, 1, 2)
+"""
+
+
+def test_a_script_without_a_main_guard_starts_no_task_when_a_worker_imports_it(
+    tmp_path, monkeypatch
+) -> None:
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr("quorate.tasks.definition.declarations", {})
+    (tmp_path / "unguarded.py").write_text(SCRIPT)
+    with pytest.raises(InvalidRequest, match="put that code below `if __name__"):
+        find("unguarded:add", "function")
+    try:
+        assert importlib.import_module("unguarded").add(1, 2) == 3, "a program may import it"
+    finally:
+        del sys.modules["unguarded"]
+
+
+def never_run() -> None: ...
+
+
+def test_a_wait_that_times_out_says_that_no_worker_runs() -> None:
+    with quorate.Client("memory:") as client, pytest.raises(TimeoutError, match="has no worker"):
+        client.tasks.start(never_run).result(timeout=0)

@@ -94,6 +94,9 @@ logger: logging.Logger = logging.getLogger("quorate.client")
 class AsyncClient:
     """An async client for the store at `url`. Create it inside a running event loop.
 
+    `kv` has the keys, and `tasks` the background tasks. Methods such as `lock`, `queue`, `map`,
+    `database` and `topic` open the others by their names.
+
     `url` defaults to QUORATE_URL, or else to the cluster of `quorate dev`. `credentials` default to
     QUORATE_USER and QUORATE_PASSWORD, or QUORATE_TOKEN. `timeout` (10 seconds) limits each request,
     including retries and failovers, but not the wait for a lock or a job.
@@ -344,6 +347,7 @@ class AsyncClient:
     ) -> lazy.Map[lazy.Key, Any]:
         """Return a distributed map. `values` is the type of its values, or a codec.
 
+        The map does not record that type, so pass it each time: the default gives the stored bytes.
         With a `near_cache`, most reads come from this process's memory. Raises
         `UnsupportedByEngine` if the engine does not support this.
         """

@@ -20,6 +20,9 @@ __all__ = ["KV", "Client", "Events", "SyncAccounts"]
 class Client(ClientBase):
     """A blocking client for the store at `url`. It is thread-safe.
 
+    `kv` has the keys, and `tasks` the background tasks. Methods such as `lock`, `queue`, `map`,
+    `database` and `topic` open the others by their names.
+
     `url` defaults to QUORATE_URL, or else to the cluster of `quorate dev`. `credentials` default to
     QUORATE_USER and QUORATE_PASSWORD, or QUORATE_TOKEN. `timeout` (10 seconds) limits each request,
     including retries and failovers, but not the wait for a lock or a job.

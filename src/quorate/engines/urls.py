@@ -41,6 +41,8 @@ def parse_addresses(text: str, default_port: int = DEFAULT_PORT) -> list[str]:
         if not host or not port.isdigit() or not 0 < int(port) < 65536:
             # In a URL that was cut before its "@", a password stands where the port would.
             shown = without_password(f"any://{part}").removeprefix("any://")
-            raise InvalidRequest(f"invalid address {shown!r}: expected host:port")
+            raise InvalidRequest(
+                f"invalid address {shown!r}: expected host:port, with a port from 1 to 65535"
+            )
         addresses.append(f"{host}:{port}")
     return addresses

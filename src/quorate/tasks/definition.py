@@ -20,6 +20,7 @@ from quorate.tasks.starts import Start
 from quorate.tasks.timing import YEARS_MAX_SECONDS, next_tick
 from quorate.transactions.encoding import values
 from quorate.transactions.encoding.annotations import origin_of
+from quorate.transactions.encoding.imports import is_imported_by_find
 from quorate.transactions.steps.caller import check_timeout, planned_call
 from quorate.transactions.steps.functions import parameters_of, path_of, shown
 from quorate.transactions.steps.retries import ONCE, Retry
@@ -192,7 +193,7 @@ def declared_schedules(queue: str) -> dict[str, StoredSchedule]:
 
 
 class Task(Generic[Arguments, Result]):
-    """A function that workers can run. Calling it runs it here, like the plain function."""
+    """A function that workers run after `client.tasks.start`. Calling it runs it here and now."""
 
     def __init__(self, function: Callable[Arguments, Result], options: Options) -> None:
         functools.update_wrapper(self, function)
@@ -255,9 +256,12 @@ def task(
 def task(function: Any = None, /, **options: Unpack[DeclarationOptions]) -> Any:
     """Make a task of a function at the top level of a module, blocking or async.
 
-    Workers of its `queue` run it, highest `priority` first (-100 to 100). It is tried once, unless
-    `retry` says otherwise, and each try is ended after `timeout` seconds. After a success it is
-    remembered for `keep` seconds: an hour, or a day if it has a name.
+    Start it with `client.tasks.start(function, *arguments)`, and run `quorate worker MODULE`. The
+    worker imports the module, so a script needs `if __name__ == "__main__":`.
+
+    Workers of its `queue` run it, highest `priority` first (-100 to 100). An error fails it, unless
+    `retry` says otherwise; if its worker dies, it runs again. Each try is ended after `timeout`
+    seconds. A success is remembered for `keep` seconds: an hour, or a day if it has a name.
 
     With `cron` (in the time `zone`) or `every` (seconds), workers start it by themselves. With
     `overlap=False`, they skip a tick while the last one is unfinished. Raises InvalidRequest.
@@ -285,7 +289,14 @@ def start_of(
 ) -> Start:
     """Return what the store needs to start a task or a plain function. Raises InvalidRequest."""
     found = function if isinstance(function, Task) else Task(function, Options())
-    return found.options.start(found.path, found.function, arguments, keywords)
+    path = found.path
+    if is_imported_by_find(module := path.partition(":")[0]) and not found.options.name:
+        # Each import by a worker would start one more task, for which a worker imports it again.
+        raise InvalidRequest(
+            f"{module} starts its own task while a worker imports it: put that code below "
+            '`if __name__ == "__main__":`'
+        )
+    return found.options.start(path, found.function, arguments, keywords)
 
 
 def _known(options: Mapping[str, Any], kind: Any) -> dict[str, Any]:

@@ -158,7 +158,11 @@ class Tasks:
                 awaited = queue.keys.arrival(number)
             left = RECHECK_SECONDS if timeout is None else began + timeout - loop.time()
             if left <= 0:
-                raise TimeoutError(f"the task {task_id} did not finish within {timeout} seconds")
+                has_workers = (await queue.page(queue.keys.workers, 1)).items
+                hint = "" if has_workers else ", and its queue has no worker: run `quorate worker`"
+                raise TimeoutError(
+                    f"the task {task_id} did not finish within {timeout} seconds{hint}"
+                )
             async with stopping_after(min(left, RECHECK_SECONDS)):
                 await wait_for_change(self._store, awaited, None, revision)
 

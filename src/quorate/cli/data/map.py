@@ -205,6 +205,8 @@ async def _get(client: AsyncClient, arguments: argparse.Namespace) -> int:
     if found is None:
         print(f"quorate: {arguments.map} has no key {arguments.key!r}", file=sys.stderr)
         return EXIT_ABSENT
+    if arguments.values is None and _is_typed(found):
+        print("quorate: this looks like a typed value: try --values typed", file=sys.stderr)
     _print(arguments.key, found, arguments)
     return 0
 

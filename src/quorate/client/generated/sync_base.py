@@ -438,6 +438,7 @@ class ClientBase(Blocking[AsyncClient]):
     ) -> lazy.SyncMap[lazy.Key, Any]:
         """Return a distributed map. `values` is the type of its values, or a codec.
 
+        The map does not record that type, so pass it each time: the default gives the stored bytes.
         With a `near_cache`, most reads come from this process's memory. Raises
         `UnsupportedByEngine` if the engine does not support this.
         """

@@ -27,7 +27,8 @@ class SyncDistributedTransaction(DistributedTransactionBody, Blocking[Distribute
 
     It commits when the block ends, and is undone if the block raises. With a `name`, it commits at
     most once: entering another transaction with that name raises `TransactionExists`, and its block
-    does not run.
+    does not run. Methods that only note something for the commit, such as `put` and `send`, return
+    at once and are not awaited.
     """
 
     @property

@@ -20,6 +20,7 @@ _MOVED: Final = {
     "zipfile._path:": "zipfile:",
 }
 """How the paths of some versions of Python begin, and the names that all versions have."""
+_importing: Final[set[str]] = set()
 
 
 def import_path(thing: object) -> str | None:
@@ -38,7 +39,7 @@ def find(path: str, what: str) -> Any:
     """Return what has a path. Raises InvalidRequest, which calls it `what`."""
     module, _, name = _for_every_python(path).partition(":")
     try:
-        found: Any = _main() if module == _main_name() else import_module(module)
+        found: Any = _main() if module == _main_name() else _import(module)
         for part in filter(None, name.split(".")):
             found = getattr(found, part)
     except (Exception, SystemExit) as error:  # an import runs the module
@@ -46,6 +47,21 @@ def find(path: str, what: str) -> Any:
             f"can't find the {what} {path!r} in this process ({type(error).__name__}: {error})"
         ) from error
     return found
+
+
+def is_imported_by_find(module: str) -> bool:
+    """Return whether a module's top level is running now, because `find` needs one of its names."""
+    return module in _importing
+
+
+def _import(module: str) -> ModuleType:
+    if module in sys.modules:
+        return import_module(module)
+    _importing.add(module)
+    try:
+        return import_module(module)
+    finally:
+        _importing.discard(module)
 
 
 def module_name(module: str) -> str:
