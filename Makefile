@@ -19,7 +19,7 @@ export PYTHONDONTWRITEBYTECODE :=
 # The order of sets is the same in each run of the tests. `make explore` draws another one.
 test slow test-root coverage like-macos: export PYTHONHASHSEED := $(or $(QUORATE_TEST_SEED),0)
 
-.PHONY: dev test check proof explore lint types rules names docs rest-of-check slow test-root
+.PHONY: dev setup test check proof explore lint types rules names docs rest-of-check slow test-root
 .PHONY: types-macos types-windows like-macos other-systems
 .PHONY: coverage peers suites systems proof-root soak bench regression constraints clean
 
@@ -48,6 +48,8 @@ $(VENV)/.quick: $(STAMP)
 $(VENV)/.tested: $(VENV)/.quick
 	$(BIN)/python $(PIP) $(INSTALL) --group dev
 	touch $@
+
+setup: $(VENV)/.quick
 
 lint: $(VENV)/.quick
 	@$(MAKE) --no-print-directory -j 2 types rules

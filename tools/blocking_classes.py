@@ -244,7 +244,7 @@ def main() -> int:
             if "--check" not in sys.argv:
                 path.write_text(text)
     if outdated and "--check" in sys.argv:
-        print(f"{', '.join(outdated)}: out of date, run `{COMMAND}`")
+        print(f"{', '.join(outdated)}: out of date, run `.venv/bin/{COMMAND}`")
         return 1
     return 0
 

@@ -104,7 +104,7 @@ def main() -> int:
     if "--check" not in sys.argv:
         PAGE.write_text(new, encoding="utf-8")
     elif new != old:
-        print(f"{PAGE.name}: out of date, run `{COMMAND}`")
+        print(f"{PAGE.name}: out of date, run `.venv/bin/{COMMAND}`")
         return 1
     return 0
 

@@ -222,7 +222,7 @@ def main(arguments: list[str]) -> int:
     if "--check" not in arguments:
         PAGE.write_text(new)
     elif new != old:
-        print("docs/how-to/engines.md is out of date: run python tools/engine_table.py")
+        print("docs/how-to/engines.md is out of date: run .venv/bin/python tools/engine_table.py")
         return 1
     return 0
 

@@ -311,7 +311,7 @@ def main() -> int:
         if "--check" not in sys.argv:
             path.write_text(text)
         elif path.read_text() != text:
-            print(f"{path} is out of date: run tools/kafka_messages.py")
+            print(f"{path} is out of date: run .venv/bin/python tools/kafka_messages.py")
             return 1
     return 0
 

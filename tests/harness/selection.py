@@ -100,6 +100,12 @@ def pytest_collection_modifyitems(
         items[:] = items[number - 1 :: count]
 
 
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
+    is_quick_run = terminalreporter.config.option.markexpr == QUICK
+    if is_quick_run and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        terminalreporter.write_line('no quick test was selected: add -m "" to run slow ones too')
+
+
 def _add_implied_marks(item: pytest.Item) -> None:
     called = getattr(item, "callspec", None)
     engine = called.params.get("url") if called else None

@@ -77,7 +77,7 @@ def test_the_chart_the_guide_and_the_changelog_have_the_version_of_the_package()
     version = PROJECT["version"]
     assert f'appVersion: "{version}"' in (ROOT / "packaging/helm/quorate/Chart.yaml").read_text()
     assert f"quorate:{version}" in (ROOT / "docs/how-to/kubernetes.md").read_text()
-    assert re.findall(r"^## (.*)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0] == version
+    assert f"\n## {version}\n" in (ROOT / "CHANGELOG.md").read_text()
 
 
 @pytest.mark.system

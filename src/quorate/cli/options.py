@@ -232,6 +232,13 @@ def client_tls_of(arguments: argparse.Namespace, whose: str = "") -> TlsConfig |
     return TlsConfig(*(getattr(given, name) or getattr(default, name) for name in names))
 
 
+def count(text: str) -> int:
+    """Return the number of an option such as `--limit`, which is at least 1."""
+    if not text.isdecimal() or not int(text):
+        raise argparse.ArgumentTypeError(f"expected a number of at least 1, not {text!r}")
+    return int(text)
+
+
 def size(text: str) -> int:
     """Return a size in bytes from text such as 512MiB, 2G or 1073741824."""
     found = re.fullmatch(r"(\d+)\s*([KMGT]?)(?:i?B)?", text, re.IGNORECASE)

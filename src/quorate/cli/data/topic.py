@@ -24,6 +24,7 @@ from quorate.cli.options import (
     add_commands,
     add_connection,
     add_former_name,
+    count,
     new_parser,
     size,
 )
@@ -173,7 +174,7 @@ def _messages(commands: Commands) -> Sequence[argparse.ArgumentParser]:
         "--partition", type=int, action="append", metavar="N", help="read only this partition"
     )
     read.add_argument("--follow", "-f", action="store_true", help="wait for new messages")
-    read.add_argument("--limit", type=_count, metavar="N", help="stop after N messages")
+    read.add_argument("--limit", type=count, metavar="N", help="stop after N messages")
     read.add_argument(
         "--keys", action="store_true", help="print the key and a tab before each message"
     )
@@ -223,12 +224,6 @@ def _position(text: str) -> Start:
         return int(text) if text.isdecimal() else datetime.fromisoformat(text)
     except ValueError:
         raise argparse.ArgumentTypeError(f"expected {POSITION}, not {text!r}") from None
-
-
-def _count(text: str) -> int:
-    if not text.isdecimal() or not int(text):
-        raise argparse.ArgumentTypeError(f"expected a number of at least 1, not {text!r}")
-    return int(text)
 
 
 def _encoding(text: str) -> str:
