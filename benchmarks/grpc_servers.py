@@ -57,10 +57,7 @@ def main() -> int:
     rounds, seconds = (1, 0.5) if options.quick else (options.rounds, 1.0)
     samples = measure(rounds, seconds)
     shown = metrics(h2load=shutil.which("h2load") is not None)
-    method = (
-        "An echo of 256 bytes: the gateway's server compared with grpcio's two servers. "
-        f"{warm_up.METHOD}"
-    )
+    method = "An echo of 256 bytes: the gateway's server compared with grpcio's two servers."
     return report.publish([report.table("gRPC server", method, samples, shown)], options.output)
 
 

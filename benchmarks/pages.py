@@ -29,7 +29,7 @@ WAYS: Final = {"replica": "local replica", "leader": "no replica"}
 METHOD: Final = (
     "Pages per second from one Django worker with a persistent connection. A page reads {} rows by "
     "their keys, while another process updates {} of them a second. Both databases have three "
-    f"nodes. {warm_up.METHOD}"
+    "nodes."
 )
 urlpatterns: list[Any] = []
 """Django finds the views here."""

@@ -24,10 +24,6 @@ QUIET_SECONDS: Final = 2
 """A checkpoint has ended once its files have not changed for this long."""
 BUSY_SECONDS: Final = 20
 """Under a heavy load they never pause. This many seconds with changes then include a whole one."""
-METHOD: Final = (
-    "The 99th percentile and the slowest second are from one longer run, which lasts until each "
-    "Quorate node has finished a checkpoint. The other systems then run for as long."
-)
 
 Call = Callable[[], Awaitable[object]]
 

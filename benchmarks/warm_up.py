@@ -32,10 +32,6 @@ IDLE_SAMPLE_SECONDS: Final = 0.25
 IDLE_SECONDS_MAX: Final = 30.0
 QUICK: Final = "QUORATE_BENCH_QUICK"
 """If this variable is set, a warm-up is one pass, and nothing waits. Peers are then still cold."""
-METHOD: Final = (
-    "Each system is warmed until its rate has stopped rising, and the others are idle during its "
-    "turns."
-)
 UNFINISHED: Final[list[str]] = []
 """The systems whose warm-up has reached `SECONDS_MAX`. Their tables say so."""
 

@@ -32,7 +32,7 @@ METHOD: Final = (
     "Sequential calls per second. Every system has three nodes, and acknowledges a write once "
     "two have it. The clients are `Client` and our PEP 249 driver, psycopg, PyMySQL, kazoo and "
     "redis-py. Redis does not wait for the replica's sync, and reads without asking a majority. "
-    f"`AsyncClient` is shown, but not compared. {warm_up.METHOD}"
+    "`AsyncClient` is shown, but not compared."
 )
 
 

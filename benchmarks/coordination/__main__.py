@@ -24,7 +24,7 @@ from benchmarks.coordination.peers import PEERS, Peer
 WORKLOAD_SECONDS = 60.0
 METHOD = (
     "Three nodes each, used from Python. Memory is the resident size after the puts, without the "
-    f"kernel's page cache. {warm_up.METHOD} {tail.METHOD}"
+    "kernel's page cache."
 )
 
 

@@ -52,7 +52,7 @@ METHOD: Final = (
     "Operations per second from one Python process. Quorate, Galera and rqlite have three nodes; "
     "all sync their writes. `sqlite` is one local file, which is not compared. A transfer takes "
     "five requests. `transfer_at_once` takes one, and for that row the other systems show the "
-    f"faster of the two methods. {warm_up.METHOD} {tail.METHOD}"
+    "faster of the two methods."
 )
 FLOOR: Final = "sqlite"
 """It keeps no copies, so that it is shown but not compared."""

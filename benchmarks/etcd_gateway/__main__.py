@@ -26,7 +26,7 @@ from benchmarks.etcd_gateway.workloads import Bench, client_of, prepare, puts_of
 METHOD: Final = (
     "The same calls on three Quorate nodes and on three members of etcd 3.5. They come from aetcd, "
     "a Python client that takes most of the time in some rows, and from h2load, a load generator "
-    f"in C. CPU time is the sum of all three nodes. {warm_up.METHOD} {tail.METHOD}"
+    "in C. CPU time is the sum of all three nodes."
 )
 TURN_SECONDS: Final = 0.5
 """Short, so that a machine whose speed drifts is as fast for the one as for the other."""

@@ -172,7 +172,7 @@ def table(peers: list[Peer], rates: Rates) -> report.Table:
         f"Quorate syncs three copies, and `{OneCopy.name}` is a single node of it. JuiceFS keeps "
         f"one copy, and leaves it in the page cache. `{Floor.name}` writes three copies without a "
         "server: write ratios are relative to it. Reads come from the page cache unless the "
-        f"benchmark runs as root. {warm_up.METHOD}"
+        "benchmark runs as root."
     )
     return report.table("Files and S3", method, samples, metrics)
 

@@ -181,7 +181,7 @@ async def compare(
         for peer in opened:
             await peer.close()
     metrics = [report.Metric(what, what, higher=True, floor=goal) for what in samples[Quorate.name]]
-    return report.table(title, f"{method} {warm_up.METHOD}", samples, metrics)
+    return report.table(title, method, samples, metrics)
 
 
 def _started(stack: ExitStack, server: Server, *options: str) -> Server:

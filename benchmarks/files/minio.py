@@ -27,7 +27,7 @@ GOALS: Final = {"put 4 KiB": 1.5, "get 4 KiB": 1.5, "put 1 MiB": 1.0, "put 64 Mi
 METHOD: Final = (
     "One node compared with MinIO with one disk. Both keep one copy, sync it before they answer, "
     "compute its MD5, and check the signature of each request. Objects are read from the page "
-    f"cache. {warm_up.METHOD}"
+    "cache."
 )
 
 

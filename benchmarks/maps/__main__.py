@@ -136,8 +136,7 @@ def _rates(samples: Samples) -> report.Table:
     method = (
         f"Operations per second from one client, on {KEYS:,} keys with 256-byte values. Quorate "
         "and etcd have three nodes, each with its own copy on disk. Redis is a single server "
-        "without replicas, which syncs `always` or `everysec`. `kv put` goes to the store. "
-        f"{warm_up.METHOD}"
+        "without replicas, which syncs `always` or `everysec`. `kv put` goes to the store."
     )
     return report.table("Maps", method, found, metrics)
 

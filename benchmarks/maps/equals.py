@@ -230,8 +230,7 @@ def tables(rates: Rates) -> list[report.Table]:
         f"Operations per second from one client, on {KEYS:,} keys with 256-byte values. Each "
         "system has three servers, and syncs a write on two of them before it answers. Cassandra "
         "reads and writes at QUORUM, with `commitlog_sync: batch`. MongoDB writes at majority, "
-        "and its reads are linearizable. Both are used through their own drivers. "
-        f"{warm_up.METHOD} {tail.METHOD}"
+        "and its reads are linearizable. Both are used through their own drivers."
     )
     equals = {name: rates[name] for name in (report.OURS, *ENGINES) if name in rates}
     rows = [*metrics(AHEAD), *tail.metrics(SINGLE_PUTS)]

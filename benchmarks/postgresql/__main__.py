@@ -87,7 +87,7 @@ async def measure_locks(address: str, rounds: int, seconds: float) -> report.Tab
         "A lock is acquired and released. The ratio is relative to a lock table, which also "
         "syncs both steps and gives a fencing token, but is not fair: its last holder usually "
         "takes it again while the others sleep. An advisory lock writes nothing, has no token, "
-        f"and ends with its connection. {warm_up.METHOD}"
+        "and ends with its connection."
     )
     metrics = [
         report.Metric(each, each, higher=True, against=("lock table",)) for each in LOCK_NAMES
@@ -116,7 +116,7 @@ async def measure_queues(address: str, rounds: int, seconds: float) -> report.Ta
         "Empty jobs of 100 bytes, in one process. The ratio is relative to Procrastinate, which "
         "also records each job's completion before its worker takes the next. PGQueuer takes "
         "jobs in batches and records their completion later, so it repeats more of them after a "
-        f"crash. {warm_up.METHOD}"
+        "crash."
     )
     metrics = [
         report.Metric(each, each, higher=True, floor=QUEUE_GOAL, against=("Procrastinate",))
@@ -151,9 +151,7 @@ async def measure_sagas(address: str, rounds: int, seconds: float) -> report.Tab
                     samples[peer][f"sagas/s, {at_once} at once"].append(found)
         finally:
             DBOS.destroy()
-    method = (
-        f"Sagas of three steps. Both keep their records in the same PostgreSQL. {warm_up.METHOD}"
-    )
+    method = "Sagas of three steps. Both keep their records in the same PostgreSQL."
     metrics = [
         report.Metric(each, each, higher=True, floor=SAGA_GOAL) for each in samples[report.OURS]
     ]

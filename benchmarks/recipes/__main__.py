@@ -24,7 +24,7 @@ WORKLOAD_SECONDS = 60.0
 METHOD = (
     "Three nodes each: Quorate, etcd's lock and election services, and kazoo on ZooKeeper. A "
     "pair is one acquire and one release; for a queue, it is one put, take and finish. Round "
-    f"trips are the number of requests per pair. {warm_up.METHOD}"
+    "trips are the number of requests per pair."
 )
 
 

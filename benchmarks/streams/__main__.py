@@ -49,8 +49,7 @@ METHOD: Final = (
     "copies are synced. Redis has `appendfsync always` and waits for one replica (`WAIT 1`); its "
     "readers see a message before that. Debian's NATS syncs every two minutes, so the rows for "
     "single messages are compared only with Redis. The disk alone writes three files at once, "
-    "and syncs each MiB. Each system runs alone, and is warmed until its rate has stopped rising. "
-    "Its leader is killed once, at the end."
+    "and syncs each MiB. Each system runs alone. Its leader is killed once, at the end."
 )
 
 

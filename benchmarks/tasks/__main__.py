@@ -165,7 +165,7 @@ async def measure_postgresql(options: argparse.Namespace) -> report.Table:
         "a task takes five changes of keys, each with a row of history, where Procrastinate "
         "updates one row twice and logs two events. The rest goes to the worker, and to the hops "
         "to its child and the child's thread. At 32, the tasks share transactions and their fixed "
-        f"cost, but the same changes of keys still take half of the time. {warm_up.METHOD}"
+        "cost, but the same changes of keys still take half of the time."
     )
     return report.table("Tasks on PostgreSQL", method, samples, metrics)
 
@@ -202,7 +202,7 @@ async def measure_cluster(options: argparse.Namespace) -> report.Table:
         "only warnings, have `--concurrency` 1 or 8 with a child process for each slot, and keep "
         "no results unless the row says so. The CPU time includes the servers'. One at a time, "
         "each task waits for its claim, which two nodes have to sync, while Celery fetches tasks "
-        f"ahead. {warm_up.METHOD}"
+        "ahead."
     )
     return report.table("Tasks on a cluster", method, samples, metrics)
 

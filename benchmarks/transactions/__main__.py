@@ -89,7 +89,7 @@ async def measure(directory: Path, rounds: int, seconds: float) -> report.Table:
         server.close()
     method = (
         "Transactions per second, with three nodes and PostgreSQL on one disk. `by hand` is a "
-        f"two-phase commit that keeps no record of its decision. {warm_up.METHOD}"
+        "two-phase commit that keeps no record of its decision."
     )
     return report.table("Transactions", method, samples, metrics)
 

@@ -64,7 +64,6 @@ METRICS: Final = [
 METHOD: Final = (
     "Three servers that sync each write, and one client process with sessions on all of them. "
     "ZooKeeper is the Debian package, with its default settings. "
-    f"{warm_up.METHOD} "
     "Writes set 100 bytes in 1,000 nodes; reads are local to a server in both systems. Single "
     f"writes go to a follower. {CONTENDERS} sessions contend for the lock. kazoo is limited by "
     "its own CPU time, so a raw client sends the same requests, encoded beforehand. CPU time is "
