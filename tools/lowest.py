@@ -2,6 +2,9 @@
 
 The packages of the tests can't lift such a version: pip fails if one of them needs a newer one.
 All other packages keep their versions from `tools/constraints.txt`.
+
+A lower bound must therefore name a release. If pip fails for a package of the tests, add that
+package to `FOLLOWERS`.
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@
 #
 # Root ignores the modes of files, so its tests pass where those of a user fail. The copy has the
 # uncommitted changes too, and keeps what git ignores, such as .venv, from one call to the next.
+# With --fresh as the first option, it keeps nothing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022

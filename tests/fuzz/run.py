@@ -1,6 +1,11 @@
 """Fuzz one target with atheris, or repeat the input of a finding.
 
 Inputs that reach new branches stay in `build/explore/corpus`, and the next run starts with them.
+
+These are findings: an error that the parser does not declare, an error in the log, a round trip
+that differs, a result that depends on how the input is cut, and more than `INPUT_SECONDS` or
+`MEMORY_MB` for one input. The fuzzer sees no branches inside msgspec, `re` or the compression
+libraries, so it searches these blindly.
 """
 
 from __future__ import annotations

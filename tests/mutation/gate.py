@@ -1,4 +1,9 @@
-"""The mutation gate: each mutant's recorded seed or test must fail with it, and pass without it."""
+"""The mutation gate: each mutant's recorded seed or test must fail with it, and pass without it.
+
+SURVIVED means that the seed or test passes with the mutant. CRASHED means that the process died,
+the test did not run, or the mutant no longer fits the code: read the output below the verdict. For
+DID NOT END, look for the loop.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,20 @@
-"""The scenario commands for nodes: elections, proposals, reads, members, crashes, snapshots."""
+"""The scenario commands for nodes: elections, proposals, reads, members, crashes, snapshots.
+
+Together with those of `delivery.py`, they are:
+
+- to set up a group: `nodes`, `log-of`
+- to move clocks, or start an election: `time`, `campaign`, `elect`
+- to make requests: `propose`, `read`, `transfer`, `snapshot`
+- to change the members: `add-learner`, `promote`, `remove`, `move`
+- to deliver messages and finish disk writes: `deliver`, `sync`; for all, `stabilise` and `settle`
+- to inject faults: `partition`, `cut`, `heal`, `disconnect`, `crash`, `restart`
+- to show or check the state: `status`, `progress`, `log`, `disk`, `network`, `expect`
+
+`quietly` before a command hides its output. Messages have the names of `protocol/raft/messages.py`.
+Requests for votes are called `PreVote`, `Vote` and `TransferVote`, and their answers end in
+`Reply`. Heartbeats come every 100 ms. Node 1 starts an election after 1,000 ms, node 2 after 1,100
+ms, and so on.
+"""
 
 from __future__ import annotations
 

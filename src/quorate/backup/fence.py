@@ -1,4 +1,8 @@
-"""Marks a restore that has not ended, and stops it once another one has taken over."""
+"""Marks a restore that has not ended, and stops it once another one has taken over.
+
+Nodes can't check the key when they write maps. So a restore calls `check` just before each batch,
+and one that freezes right after that can still write this batch of up to 256 entries.
+"""
 
 from __future__ import annotations
 

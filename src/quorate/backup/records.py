@@ -2,6 +2,8 @@
 
 The records themselves say where a block ends. So a change of one record changes one block, and the
 next backup finds the others again.
+
+Keys, maps, directories, topics and persistent znodes are saved in this way.
 """
 
 from __future__ import annotations

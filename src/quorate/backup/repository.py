@@ -6,6 +6,15 @@ else uses the place.
 A save that is silent for too long counts as broken off, but it may only be paused. So a collector
 removes its *claim* before it reads the manifests, and a save writes its manifest as *pending*
 before it checks its claim. Either the collector keeps the packs, or the save publishes nothing.
+
+A place has these files, and those in `DAMAGED` and `RESTORED`:
+
+    backups/ID.json     the manifest
+    packs/ID.NUMBER     blocks, side by side, so that small files don't need a request each
+    running/ID          a sign of life, and for a save also `running/ID.claim`
+    pending/ID.json     a manifest that is about to be published; `--keep` deletes a leftover one
+
+A restore from a place that is read-only warns, since it can't leave its record there.
 """
 
 from __future__ import annotations

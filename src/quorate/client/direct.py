@@ -2,6 +2,15 @@
 
 The call runs the usual async method, of a twin of the async object. The twin checks and encodes the
 arguments as always. Where the original would wait for the loop, the twin blocks in `call_directly`.
+
+A call goes straight to the loop in these cases:
+
+- The node is reached through another one, or is more than 0.1 seconds away.
+- Another thread is using the line, or the client's timeout is below `TIMEOUT_SECONDS_MIN`.
+- The map or topic has a near cache or a custom codec.
+- A SQL connection has temporary tables, reads from a snapshot, may only read, or has a progress
+  handler.
+- A call was interrupted within the last timeout. Later calls must not overtake it.
 """
 
 from __future__ import annotations

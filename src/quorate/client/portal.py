@@ -8,6 +8,10 @@ thread's next call begins when all that has ended.
 Python runs a signal handler at the entry of a function, after a call of C code, and at the end of
 each turn of a loop. It runs none between assignments, or when a Python function returns. So where
 an exception must not come between two steps, this module has no call between them.
+
+A finalizer in the loop's own thread can't wait, so its release runs in the background. While Python
+shuts down, releases are skipped and other calls raise InvalidRequest.
+`runtime/interpreter/with_blocks.py` ends a block whose `__exit__` was interrupted at its entry.
 """
 
 from __future__ import annotations

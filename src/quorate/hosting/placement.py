@@ -3,6 +3,10 @@
 The leader proposes each change: a new view of the placement. Invariants: a view is proposed only
 after the one before it was applied, so no change is lost or repeated when the leader changes.
 Clusters without maps have no placement, and send, write and time nothing for it.
+
+A move is postponed while most of its new owners are down. A learner gets partitions only after it
+has acknowledged an entry: otherwise a member that was added but never started would be part of
+every quorum in a small cluster.
 """
 
 from __future__ import annotations

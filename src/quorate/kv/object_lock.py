@@ -5,6 +5,8 @@ id and bytes, and a lock that is no weaker. It may move between the object's pat
 hidden directory: see `quorate.files.client.versions`. Only nodes change where its chunks are.
 
 A command is judged by the live keys and the time in its log entry, so all nodes decide alike.
+
+A commit overrides `GOVERNANCE` or ends a legal hold by reading a reserved name in the bucket.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 All keys of a queue begin with `quorate.tasks/QUEUE/`, so an ordinary permission covers them. A task
 has two: its call, which never changes, and its progress, whose key says which state it is in. Each
 change of state is one commit that moves the progress, and that demands its old revision.
+
+A delay, a backoff and `RetryLater` all move the progress to `delayed/`.
 """
 
 from __future__ import annotations

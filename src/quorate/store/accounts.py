@@ -24,7 +24,10 @@ DIRECTORIES: Final = b"quorate.rights/directories/"
 TRANSACTIONS: Final = b"quorate.rights/transactions/"
 """The same for the transactions whose names begin with the rest of the key."""
 BACKUPS: Final = b"quorate.rights/backups"
-"""A permission to read just this key is one to save backups and snapshots."""
+"""A permission to read just this key is one to save backups and snapshots.
+
+It allows three more requests: a snapshot of the store with another secret for tokens, a snapshot
+of the znodes, and the commit of a branch whose transaction is decided."""
 CONSUMER_GROUPS: Final = b"quorate.consumers/"
 _WITHIN_GROUP: Final = re.compile(rb"/(?:(?:offsets|members|owners|pending)(?:/.*)?|kafka)?\Z")
 

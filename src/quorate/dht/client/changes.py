@@ -3,6 +3,8 @@
 Every owner of a key reports its changes. So a change can be missed only if all owners stored it
 while the client was not following them. If fewer nodes were lost than a key has owners, none was
 missed.
+
+The client long-polls each node.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Reads and writes the encoded keys of maps, with a class for each kind of map."""
+"""Reads and writes the encoded keys of maps, with a class for each kind of map.
+
+The timeout of a queued change of a serial map counts from the last successful change of its key.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Maps in another project's database: `MapEngine` and `EncodedKeyClient` on a `MapStore`."""
+"""Maps in another project's database: `MapEngine` and `EncodedKeyClient` on a `MapStore`.
+
+A client reads the store's record at its first call, or at every call until that exists. While it is
+busy, it also asks the database every `FRESH_SECONDS` whether a move has begun.
+"""
 
 from __future__ import annotations
 

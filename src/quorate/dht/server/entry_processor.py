@@ -2,6 +2,9 @@
 
 Invariant: each update takes effect once, even if the client repeats the request. If somebody else
 changed the entry while the function ran, its result is dropped and it runs again on the new value.
+
+The function runs on the coordinator, between the two phases of Paxos. Its result is stored with the
+outcome, for retries.
 """
 
 from __future__ import annotations

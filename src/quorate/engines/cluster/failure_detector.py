@@ -4,6 +4,9 @@ A node answers a ping from its event loop, however long its statements and disks
 are waited for, and frozen ones are left after two seconds and two round trips. Pings also show
 whether the connection has a backlog (`progress.py`), and whether a large write is still on its way
 to the other nodes.
+
+Any byte from the node counts as an answer. A node that was left is tried last until it accepts a
+new connection.
 """
 
 from __future__ import annotations

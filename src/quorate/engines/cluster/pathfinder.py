@@ -2,6 +2,14 @@
 
 All connections of a client share one `Pathfinder`, and so what it has learned. Invariant: a
 connection through another node is returned only if it ends at the node that was asked for.
+
+The hello names the wanted member, and the welcome has the node's own address. A node that gets a
+hello for another member to which it has a link connects to it, and answers `Forwarded`. The client
+then starts over inside that connection, with TLS and a second hello. The cluster's id in the hello
+keeps the client from connecting to another cluster.
+
+Paths race. The direct one has a head start of `HEAD_START_SECONDS` plus the time of the last
+handshake. A caller waits for `PATIENCE_SECONDS` plus `SLOWER` times that handshake.
 """
 
 from __future__ import annotations

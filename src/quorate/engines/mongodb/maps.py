@@ -3,6 +3,8 @@
 One primary orders all writes to a key, so plain and serial maps differ only in what they allow.
 Reads at QUORUM have the read concern "linearizable": with "majority", a primary that has been
 replaced without knowing it would return old values.
+
+After a lost response, the driver sends a write again, as one of MongoDB's retryable writes.
 """
 
 from __future__ import annotations

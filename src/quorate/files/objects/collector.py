@@ -8,6 +8,9 @@ follows the changes.
 A round finds dead extents, announces a mark, and waits. It deletes them only if the announcement
 is still there and they are still dead: a failover may have undone what it saw. The same wait lets
 readers finish, or say what they hold.
+
+A writer that is frozen beyond its permit and then killed can leave an object behind, which `check`
+reports as surplus.
 """
 
 from __future__ import annotations

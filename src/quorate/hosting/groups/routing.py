@@ -1,4 +1,9 @@
-"""Decides where a request for a group is served: here, on another node, or nowhere."""
+"""Decides where a request for a group is served: here, on another node, or nowhere.
+
+A node with a broken or unopened copy answers UNAVAILABLE, with the address of another node. One
+without a copy, or whose copy is still being made, answers NOT_LEADER with such an address. If no
+member holds the group, the answer is UNAVAILABLE, with advice on recovery.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""The settings of gossip, and the formulas for the timeouts. Times are nanoseconds."""
+"""The settings of gossip, and the formulas for the timeouts. Times are nanoseconds.
+
+With 100 nodes, a suspicion lasts 8 seconds by default, 6 with `local` and 60 with `wan`.
+
+Probes cost the same in a cluster of any size, but whole states take about 60 bytes per node. Each
+node sends 130 bytes a second of them with 100 nodes, and 4 kB with 10,000.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 The cipher is AES-256-GCM. Each message has its own key, derived from half of a random nonce of 24
 bytes. So many nodes can use the same key for ever, while plain GCM with random nonces is limited to
 2^32 messages (NIST SP 800-38D, 8.3).
+
+An attacker who replays datagrams can raise a suspicion, which the node refutes, but can't bring
+back a dead node that is still remembered.
 """
 
 from __future__ import annotations

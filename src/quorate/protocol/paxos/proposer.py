@@ -6,6 +6,9 @@ like a write: a proposer that finds another's accepted proposal finishes that on
 
 Each key also remembers the outcomes of operations, one per caller. One is enough, since a caller
 starts an operation on a key only when it knows the outcome of its last one there.
+
+A proposal that another proposer finishes keeps its first ballot as its *stamp*, so a value has the
+same version everywhere.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ several per cent off their share.
 A node holds a partition at most once, and replicas are spread over the zones as evenly as possible.
 So a heavy node or a small zone may not be able to take its full share by weight; the others then
 take the rest in proportion (water-filling).
+
+The scores come from BLAKE2b. Clients ask a partition's first node first, so that position is
+balanced too.
 """
 
 from __future__ import annotations

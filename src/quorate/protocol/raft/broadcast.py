@@ -5,6 +5,9 @@ fastest to answer. Entries are committed when a quorum has them, so the other fo
 work while a client waits; they get many entries in one message, within the commit delay. If a
 preferred follower is late, all followers are asked until the next check of the quorum. ("Thrifty"
 in Moraru et al., "There Is More Consensus in Egalitarian Parliaments", 2013.)
+
+They are asked at once if a connection is lost. Changes of the members always go to all, and so does
+everything if the disks are always late.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ A file is age's payload (c2sp.org/age), which is the STREAM construction of Hoan
 Rogaway and Vizár: segments under ChaCha20-Poly1305, whose nonces are their numbers and a mark for
 the last one. So any range can be read alone, and no segment can be changed, moved or cut off.
 Unlike in age, the file's name goes into its key, and the last segment is never full.
+
+The wrapped key is `QUORKEY1`, a salt, and the master key, encrypted with scrypt (r = 8, p = 1) of
+the passphrase. A file's key is HKDF-SHA256 of the master key, a random salt and the file's name.
+The blocks of a backup are named by an HMAC-SHA256, and their boundaries are not visible.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ A write becomes an entry of the log, so it shares the sync with Raft's entries. 
 in memory, and later move to the table on disk in parts, sorted by key. Invariant: an entry has the
 new values of keys, not operations on them. So entries may be replayed again, if all later ones
 follow.
+
+While writes are arriving, a move goes in small transactions with pauses. It runs at full speed if
+the node is idle, if the log needs space, or if it would not end before half of `RECENT_BYTES` have
+arrived again.
 """
 
 from __future__ import annotations

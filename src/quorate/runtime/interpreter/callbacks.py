@@ -3,6 +3,14 @@
 Calling an `async def` or a generator function runs none of its code, and returns an object that is
 true. Such a call must never count as done. A lambda may hide the kind, so results are checked too.
 `name` is how a message calls the parameter, such as "save(): on_progress".
+
+A generator function is always refused. Of the others:
+
+- Both kinds run for `config.update`, `follow_connection`, `topic.work`, the steps of transactions,
+  a service's headers, and a fence's resource.
+- An `async def` is refused for `on_progress`, codecs, the functions of maps and of SQL, and the
+  callbacks of a DB-API connection.
+- `database.run` takes a `def` on `Client`, and an `async def` on `AsyncClient`.
 """
 
 from __future__ import annotations

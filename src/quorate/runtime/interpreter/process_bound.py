@@ -1,4 +1,7 @@
-"""Clients and their objects stay in the process that made them: they are not sent or inherited."""
+"""Clients and their objects stay in the process that made them: they are not sent or inherited.
+
+In a forked child their calls raise InvalidRequest, and they delete no temporary directory.
+"""
 
 from __future__ import annotations
 

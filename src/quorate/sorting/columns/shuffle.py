@@ -3,6 +3,9 @@
 A few keys of each row group decide where the buckets should begin. So a run need not be sorted: the
 rows of each bucket only have to lie together. A bound is a row. Rows with the same key are ordered
 by their position in the input, unless keys must be unique.
+
+The runs are sorted after all if a bucket would not fit into memory. Keys of Parquet and Arrow are
+compared 8 bytes at a time.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 A node loses a private connection with its leadership, or with its link to the client. So the client
 keeps a copy of the temporary objects, and opens another one with it. Invariant: a statement runs
 with all of the connection's temporary objects, or not at all.
+
+A transaction continues on a new private connection only if it sees the same log position there.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 One linearizable request gets the entries that the file lacks, and *confirms* it. Invariant: a query
 runs locally only after a confirmation that was asked for after its scope began, and after the last
 of the process's `Observations`. Nothing is sent while nobody reads.
+
+The first copy is streamed like a saved file, and has the same checksums as a node's. The file's
+position names the cluster, the group, the index and the time of an entry. If it does not fit after
+a drop, a load or a recovery, or if the file has any error, the file is deleted.
 """
 
 from __future__ import annotations

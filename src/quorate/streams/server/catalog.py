@@ -1,6 +1,8 @@
 """The topics of the cluster, as keys of the store. Only the store's leader changes them.
 
 A shard exists while a topic has partitions in it. Each member that can hold data may lead one.
+
+Dropping a topic leaves a key for each of its shards, which tells the nodes to delete their files.
 """
 
 from __future__ import annotations

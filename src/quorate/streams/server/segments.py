@@ -4,6 +4,9 @@
 batches, with its checksum. The `Segment` has the checksum of the index. What lies in the files
 beyond its sizes does not count, and is overwritten. All methods block, and may raise
 OutOfResources.
+
+Each checksum is stored one level above its bytes, so swapped files are detected too. A segment that
+has lost only its index can be reindexed, unless compaction has left gaps in it.
 """
 
 from __future__ import annotations

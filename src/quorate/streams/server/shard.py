@@ -1,4 +1,8 @@
-"""`Shard`: a machine with its batches, and the reads of them. It knows no Raft and no files."""
+"""`Shard`: a machine with its batches, and the reads of them. It knows no Raft and no files.
+
+For `read_committed`, a read stops at the first open transaction and filters out aborted batches
+itself, so compaction can remove the markers of transactions.
+"""
 
 from __future__ import annotations
 

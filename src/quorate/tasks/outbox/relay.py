@@ -4,6 +4,9 @@ The commit that stores a task also writes a marker with its number, and does not
 exists. Rows are deleted later, in batches, and then their markers. That commit also writes the key
 `epoch`, which each move compares: so a relay that read a row before its deletion
 can't move it again.
+
+A worker that dies between deleting rows and deleting their markers leaves those for good, since
+nobody can tell whether their rows are in another database.
 """
 
 from __future__ import annotations

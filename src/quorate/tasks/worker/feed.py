@@ -3,6 +3,9 @@
 A busy worker reads a page of the queue's head, and claims from it while it is fresh. An idle one
 stands in line, and only the first in line watches the queue: it claims a new task straight from
 the event. A queue with limits is read before each claim, and its claims take turns by one key.
+
+Each of these claims writes the key `admission` and demands its old revision, so the count of
+running tasks that a worker has read can only have fallen.
 """
 
 from __future__ import annotations

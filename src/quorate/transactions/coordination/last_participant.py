@@ -3,6 +3,12 @@
 Its branch inserts a proof, all other parts are made ready, and the record says which part decides.
 Then the database commits. Until the store has its decision, only the proof says how the transaction
 ends: the owner of the record asks the database, and nobody else may undo anything.
+
+The commit that records the deciding part has the keys to write. It also has these writes under a
+condition that never holds, so the store rejects at this point what it would reject later.
+
+To learn the outcome, the owner ends the branch's session, tries to insert the same proof, and rolls
+that back. The insert waits for a commit in flight, and fails exactly if the branch has committed.
 """
 
 from __future__ import annotations

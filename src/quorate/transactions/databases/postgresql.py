@@ -5,6 +5,9 @@ gives out again. So a branch that has written also inserts its name into `quorat
 that table, the id counts only on the very server process that has prepared the branch.
 
 Nothing here relies on the state of a session, since a pooler gives each transaction another one.
+
+Behind a pooler, an empty transaction keeps the session from PREPARE TRANSACTION until COMMIT
+PREPARED.
 """
 
 from __future__ import annotations

@@ -2,6 +2,12 @@
 
 After `prepare`, the database can commit the branch and can roll it back, also after a restart. Any
 process can then end it, by its name. Names are unique: no two branches ever have the same one.
+
+A branch ends on its own connection, or else on a new one outside the engine's pool. At a deadline
+the socket is shut down, since drivers have no timeout for a single call.
+
+A preparing branch holds a named lock. A rollback terminates the session with that lock, so the
+branch can't become prepared afterwards.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Messages of a transaction. They leave after its commit, and not at all if it is undone.
 
 A message is a part that is only confirmed. If it has an order, it waits for its turn in a lane.
+
+A queue's element is numbered by an earlier write of its sender, so it may appear just before the
+newest elements.
 """
 
 from __future__ import annotations

@@ -12,6 +12,9 @@ The service's database has these rows for a part, by their operation:
 
 A slot is a request, a participant, and which of its calls in that request it is. Older versions
 wrote only the rows without a slot.
+
+An undo ends the action with the same arguments. If there is none, it ends the most similar action
+of that function, and is rejected if all their common fields differ.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A group without a usable copy stays in the catalogue, on its former nodes. So its data is
 unavailable, and does not read as empty.
+
+A copy whose files are older than its log, or whose log is damaged, counts as unconfirmed.
 """
 
 from __future__ import annotations

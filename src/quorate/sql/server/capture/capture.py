@@ -5,6 +5,10 @@ end these are read twice: in the transaction, and on a connection that sees only
 So nothing depends on what a statement says, on settings, or on what was rolled back.
 
 What can't be compared row by row is sent whole: a new or rewritten table, or the database.
+
+A table is also sent whole if it has lost a column, or has columns named `rowid`, `_rowid_` and
+`oid`. The database is, if SQLite counts more changes than it has reported. If a virtual table
+writes during the commit, the leader rolls back and applies the entry like a follower.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ the checksums too. So a crash never looks like damage.
 
 APSW holds the interpreter's lock while it passes a call on to SQLite's own files. So everything
 that may wait for the disk is done here, on a descriptor of our own.
+
+A checksum is the CRC32C of a page's number and content. SQLite's `cksumvfs` would be faster, but it
+accepts zeroed or misplaced pages, and needs a VACUUM.
 """
 
 from __future__ import annotations

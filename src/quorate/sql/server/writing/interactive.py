@@ -2,6 +2,9 @@
 
 Such a transaction holds the write lock until it ends. If its client is idle for too long, or gone,
 it is rolled back, so that it holds nobody up.
+
+BEGIN travels with the first statement, which is answered only after a majority has confirmed the
+leader.
 """
 
 from __future__ import annotations

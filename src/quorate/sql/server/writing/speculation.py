@@ -3,6 +3,19 @@
 Those that finish meanwhile share the next entry. Invariant: a transaction that speculates gets only
 results that are true of the committed rows too, or provisional ones if its client takes them. Its
 errors and its end wait until it has run again after the commit.
+
+They run in a savepoint. When the entry is committed, the leader rolls back to it and commits the
+file. It then runs them again, and checks that their results are the same. Until then:
+
+- BEGIN IMMEDIATE, and a SELECT with the same result on the committed rows, are answered at once.
+- Any other successful statement gets a provisional result in `with database.transaction()` and in
+  `run`. From a driver, libSQL or a transaction without `with`, it waits: their callers ignore a
+  failed rollback.
+- A failing statement, a rollback and `prepare` wait.
+- A commit waits for its own entry, or for a majority to confirm the leader.
+
+If the entry is lost, they fail with SQLITE_ABORT_ROLLBACK. That error also replaces an exception
+from a `with` that has seen provisional results, unless a node confirms the rollback.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Rights, policies and constraints can accept a change and reject its reverse. Only the database knows
 all their rules, so the undo runs in a savepoint, and is rolled back.
+
+This is done only for tables with row-level security, missing privileges, NOT VALID constraints or
+generated columns that depend on the time zone, and for orphaned rows.
 """
 
 from __future__ import annotations
