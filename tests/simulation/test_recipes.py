@@ -58,6 +58,7 @@ RECIPES = {
     "transactions": ("committed", "undone"),
     "streams": ("sent", "consumed"),
     "znodes": ("written", "event", "locked", "resumed"),
+    "bulk": (),  # it logs no calls: its own checker demands that all succeed after the faults
 }
 
 
