@@ -254,7 +254,10 @@ class NoInstance(Unavailable):
 
 
 class OutcomeUnknown(QuorateError):
-    """No node answered in time; the write may or may not have been applied, but not twice."""
+    """No node answered in time; the write may or may not have been applied.
+
+    It is not applied twice, unless it is a write to a plain map.
+    """
 
     may_have_happened = True
 

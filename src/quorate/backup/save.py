@@ -176,7 +176,10 @@ class Save:
                 return
 
     async def _save_patiently(self, backup: str, blocks: BlockWriter) -> _Saved:
-        """Begin again while failures come and go. A later try finds the blocks of the earlier."""
+        """Begin again while failures come and go. A later try finds the blocks of the earlier.
+
+        It also begins again if data is newly missing, as after a node's death: at most twice.
+        """
         saved: _Saved | None = None
         for tries_left in reversed(range(TRIES)):
             before = {} if saved is None else saved.missing

@@ -219,7 +219,8 @@ class AsyncClient:
     ) -> Lock:
         """Return a lock. If its holder dies, the next one gets it after `ttl` seconds.
 
-        With a `timeout`, a block or a decorated function raises LockTimeout after waiting so long.
+        `ttl` is 10 by default. With a `timeout`, a block or a decorated function raises LockTimeout
+        after waiting so long.
         """
         return Lock(self._context, name, ttl=ttl, timeout=timeout)
 
@@ -348,8 +349,8 @@ class AsyncClient:
         """Return a distributed map. `values` is the type of its values, or a codec.
 
         The map does not record that type, so pass it each time: the default gives the stored bytes.
-        With a `near_cache`, most reads come from this process's memory. Raises
-        `UnsupportedByEngine` if the engine does not support this.
+        With a `near_cache`, most reads come from this process's memory; a serial map can't have
+        one. Raises `UnsupportedByEngine` if the engine does not support this.
         """
         from quorate.dht.client.codecs import codec_for
 

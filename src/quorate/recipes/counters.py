@@ -53,7 +53,10 @@ class Counter:
         return mod_revision(self._key) == seen, Put(self._key, b"%d" % number)
 
     async def add(self, amount: int = 1) -> int:
-        """Add `amount`, and return the new number."""
+        """Add `amount`, and return the new number.
+
+        If you repeat the call after OutcomeUnknown, it may count twice.
+        """
 
         async def attempt() -> int | None:
             unchanged, put = await self.change(amount)

@@ -258,6 +258,7 @@ def task(function: Any = None, /, **options: Unpack[DeclarationOptions]) -> Any:
 
     Start it with `client.tasks.start(function, *arguments)`, and run `quorate worker MODULE`. The
     worker imports the module, so a script needs `if __name__ == "__main__":`.
+    Stored tasks name the function by its import path.
 
     Workers of its `queue` run it, highest `priority` first (-100 to 100). An error fails it, unless
     `retry` says otherwise; if its worker dies, it runs again. Each try is ended after `timeout`

@@ -1,7 +1,7 @@
 """Start a new cluster from one node's data, after most nodes are permanently lost.
 
 First stop all remaining nodes. Pass the data directories of the other survivors, or copies of them,
-with --also-from; they are only read.
+with --also-from; they are only read. One that is in use or belongs to another cluster is rejected.
 
 Without --force-new-cluster, this is a dry run: it lists the databases, maps and files that are
 missing, and the former members that had them. With it, this node becomes the only member of a new

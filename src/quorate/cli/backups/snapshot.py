@@ -38,7 +38,8 @@ RESTORE_ABOUT = """\
 This creates the member's data directory. Run it on each member's machine,
 with the same FILE and the same --peers. Then start each member with `quorate serve`. The new
 cluster has a new id, and its revisions are far higher, so that fencing tokens keep
-increasing. A watch from an older revision fails with Compacted.
+increasing. A watch from an older revision fails with Compacted. Clients of the old
+cluster are rejected until you restart them.
 
 The new cluster is a copy: it leaves the original's open transactions, objects and external
 maps alone. If it is to replace the original, run `quorate owner take` once it is up."""

@@ -291,7 +291,8 @@ class ClientBase(Blocking[AsyncClient]):
     ) -> SyncClaim:
         """Return a lock. If its holder dies, the next one gets it after `ttl` seconds.
 
-        With a `timeout`, a block or a decorated function raises LockTimeout after waiting so long.
+        `ttl` is 10 by default. With a `timeout`, a block or a decorated function raises LockTimeout
+        after waiting so long.
         """
         made = self._wrapped.lock(name, ttl=ttl, timeout=timeout)
         return SyncClaim(self._portal, made)
@@ -439,8 +440,8 @@ class ClientBase(Blocking[AsyncClient]):
         """Return a distributed map. `values` is the type of its values, or a codec.
 
         The map does not record that type, so pass it each time: the default gives the stored bytes.
-        With a `near_cache`, most reads come from this process's memory. Raises
-        `UnsupportedByEngine` if the engine does not support this.
+        With a `near_cache`, most reads come from this process's memory; a serial map can't have
+        one. Raises `UnsupportedByEngine` if the engine does not support this.
         """
         from quorate.client.generated import sync_maps
 

@@ -233,7 +233,8 @@ class SyncFileTransaction(Blocking[FileTransaction]):
 class SyncFiles(FilesBody, Blocking[Files]):
     """The files of the cluster. A path looks like `bucket/directory/name`.
 
-    A file appears atomically, once it is completely written and replicated. Errors about paths are
+    A file appears atomically, once it is completely written and replicated. You always see the
+    latest state, except that an open file keeps the version that you opened. Errors about paths are
     subclasses of the built-in ones, such as FileNotFoundError.
     """
 

@@ -163,7 +163,11 @@ class SyncMap(MapBrackets[KeyT, Value], Blocking[Map[KeyT, Value]], Generic[KeyT
         return iterate(self._portal, self._wrapped.found_pages(function, value))
 
     def resolve(self, unknown: ChangeUnknown) -> bool:
-        """Return whether a change with an unknown outcome was applied. If not, it never will be."""
+        """Return whether a change with an unknown outcome was applied. If not, it never will be.
+
+        Cassandra and MongoDB don't support this. There you can read the key, but the change may
+        still take effect afterwards.
+        """
         return self._portal.call(lambda: self._wrapped.resolve(unknown))
 
     def settle(self, unknown: ChangeUnknown) -> bool:

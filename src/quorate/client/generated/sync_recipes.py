@@ -108,7 +108,10 @@ class SyncCounter(Blocking[Counter]):
         return self._portal.call(lambda: self._wrapped.change(amount), goes_on=True)
 
     def add(self, amount: int = 1) -> int:
-        """Add `amount`, and return the new number."""
+        """Add `amount`, and return the new number.
+
+        If you repeat the call after OutcomeUnknown, it may count twice.
+        """
         return self._portal.call(lambda: self._wrapped.add(amount), goes_on=True)
 
 

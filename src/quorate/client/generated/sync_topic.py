@@ -46,9 +46,10 @@ class SyncTopic(TopicBody[Value], Blocking[Topic[Value]], Generic[Value]):
     ) -> Position:
         """Append a message once, and return when a majority has it on disk.
 
-        Concurrent calls share batches. A value of None is a tombstone, which deletes its key from a
-        compacted topic. Raises LimitExceeded for a message that is too large, DiskFull, Unavailable
-        if it was not appended, and OutcomeUnknown if it may have been.
+        Concurrent calls share batches, but a rejected message fails only its own call. A value of
+        None is a tombstone, which deletes its key from a compacted topic. Raises LimitExceeded for
+        a message that is too large, DiskFull, Unavailable if it was not appended, and
+        OutcomeUnknown if it may have been.
         """
         return self._call(
             lambda wrapped: wrapped.send(

@@ -254,7 +254,11 @@ class Map(Generic[KeyT, Value]):
             after, more = page.last, page.more
 
     async def resolve(self, unknown: ChangeUnknown) -> bool:
-        """Return whether a change with an unknown outcome was applied. If not, it never will be."""
+        """Return whether a change with an unknown outcome was applied. If not, it never will be.
+
+        Cassandra and MongoDB don't support this. There you can read the key, but the change may
+        still take effect afterwards.
+        """
         return await self._encoded_keys.resolve(unknown)
 
     async def settle(self, unknown: ChangeUnknown) -> bool:

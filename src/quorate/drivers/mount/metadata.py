@@ -106,7 +106,10 @@ def number_of(found: Found) -> int:
 
 
 def new_posix(kind: Kind, mode: int, caller: Owner, directory: Posix) -> Posix:
-    """Return the permissions and owner of something that is created in a directory."""
+    """Return the permissions and owner of something that is created in a directory.
+
+    In a setgid directory it gets that directory's group, and a subdirectory is setgid too.
+    """
     mode = stat.S_IMODE(mode)
     if not directory.mode & stat.S_ISGID:
         return Posix(mode, caller.user, caller.group)

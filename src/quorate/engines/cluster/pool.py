@@ -1,4 +1,4 @@
-"""`NodePool`: how a client reaches the nodes, for maps, databases and files.
+"""`NodePool`: how a client reaches the nodes, for maps, databases, files, topics and znodes.
 
 Invariants:
 

@@ -225,7 +225,8 @@ Removals: TypeAlias = list[RemovedPath]
 class Files:
     """The files of the cluster. A path looks like `bucket/directory/name`.
 
-    A file appears atomically, once it is completely written and replicated. Errors about paths are
+    A file appears atomically, once it is completely written and replicated. You always see the
+    latest state, except that an open file keeps the version that you opened. Errors about paths are
     subclasses of the built-in ones, such as FileNotFoundError.
     """
 
@@ -718,7 +719,7 @@ class Files:
         It begins in the background, before this client's next call on files. A loop ends if nothing
         changes for `timeout` seconds, and the next loop resumes there. After the last change, it
         raises PathMissing if the directory is missing, removed or moved, even if another one has
-        taken its path.
+        taken its path. The same holds if a directory above it is moved or removed.
         """
         begun = asyncio.Event()
         changes = Changes(self._change_pages(path, begun), timeout)

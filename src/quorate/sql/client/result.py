@@ -37,7 +37,7 @@ class Row(tuple[Any, ...]):
 
 
 class Result(Sequence[Row]):
-    """The rows that a statement returned, in order."""
+    """The rows that a statement returned, in order. There is no `fetchall`: iterate over it."""
 
     def __init__(self, rows: Rows) -> None:
         self.columns: tuple[str, ...] = tuple(name for name, _ in rows.columns)

@@ -472,6 +472,7 @@ def _doubt(driver: Driver, name: str, mark: str) -> str:
         except Exception as error:
             if not is_state(error, NO_TABLE):
                 raise
+    # An id counts only until the server restarts, since a promoted or restored one reuses ids.
     if driver.row(f"SELECT {STARTED}")[0] == started:
         return _doubt_by_id(driver, xid)
     if schema:

@@ -5,6 +5,8 @@ writes go on, and sends them to the leader as its vote. The leader appends the m
 a `Digest`, and each copy compares.
 
 Invariant: a comparison gives up a copy only if a majority of the voters has another content.
+Otherwise the health check reports the difference. Followers that can't apply an entry never outvote
+the leader, because only the leader has that acknowledged write.
 """
 
 from __future__ import annotations
