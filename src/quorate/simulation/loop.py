@@ -128,6 +128,14 @@ class ProcessLoop(asyncio.AbstractEventLoop):
 
     def take_apart(self) -> None:
         """Close the coroutines of a dead process now, not when they are garbage collected."""
+        # If closing a compiled coroutine raises, the thread goes on "handling" that error, and all
+        # later tracebacks begin with it (mypyc 2.4). The end of an `except` block resets that.
+        try:
+            raise GeneratorExit  # noqa: TRY301  only to be in that block
+        except GeneratorExit:
+            self._close_coroutines()
+
+    def _close_coroutines(self) -> None:
         for coroutine in self._coroutines:
             # A compiled coroutine that has ended and had nested functions raises AttributeError
             # (mypyc 2.4).
