@@ -64,7 +64,7 @@ SNIPPETS = [
 ]
 
 
-PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/local/lib/aws/bin"
 
 
 @contextmanager

@@ -107,6 +107,8 @@ take_conda postgres postgresql=18 /usr/local/lib/postgresql/18
 # S3 for the bytes of files, and the reference for our own gateway; and its client.
 take_conda minio minio-server
 take_conda mc minio-client
+# For the guide to S3. Debian's is too old to read AWS_ENDPOINT_URL.
+take_conda aws awscli
 # An engine for maps.
 take_conda mongod mongodb=8.0 /usr/local/lib/mongodb/8
 # The other versions of Python that are supported, where every user can run them.

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.client import garbage
 from tests.simulation.workloads.mixes import MIXES
 
 ROOT = Path(__file__).parents[2]
@@ -56,10 +57,4 @@ def test_compiled_modules_give_the_same_traces(compiled: str, mix: str) -> None:
 @pytest.mark.timeout(3600)
 def test_compiled_modules_leave_no_garbage(compiled: str, tmp_path: Path) -> None:
     """There, a nested function that refers to its own method is in a cycle with its variables."""
-    program = """
-import asyncio, sys
-from tests.client.test_garbage import REQUESTS, left_by_requests
-
-print(asyncio.run(left_by_requests(sys.argv[1])) / REQUESTS)
-"""
-    assert float(run(compiled, program, str(tmp_path))) < 1
+    assert float(run(compiled, Path(garbage.__file__).read_text(), str(tmp_path))) < 1
