@@ -106,9 +106,8 @@ def test_keys_leases_and_users_are_copied_during_writes(tmp_path: Path, source: 
         book = new.accounts.book()
         assert [(user.name, user.roles) for user in book.users] == [("ann", ("reader",))]
         assert book.roles[0].permissions == (Permission.on_prefix("k/", Access.READ),)
-        # Fencing tokens go on rising where the target can see to that.
-        assert report["tokens_rise"] is (source == "etcd")
-        assert (new.kv.put("after", "z") > last) or source == "quorate"
+        assert report["tokens_rise"]
+        assert new.kv.put("after", "z") > last
 
 
 @pytest.mark.soak
@@ -247,14 +246,18 @@ def test_a_store_moves_between_any_two_engines(new_store, source: str, target: s
             old.kv.put(f"large/{number}", bytes(400_000))
         lease = old.kv.grant(600)
         token = old.kv.put("leased", "x", lease=lease.id)
-        report = report_of(migrate(old_url, new_url, "--once"))
+        # PostgreSQL's revisions follow the clock: too far for engines that count their writes.
+        resets_tokens = source == "postgresql" and target in ("etcd", "zookeeper")
+        if resets_tokens:
+            assert "--reset-tokens" in migrate(old_url, new_url, "--once").communicate()[1]
+        report = report_of(migrate(old_url, new_url, "--once", *["--reset-tokens"] * resets_tokens))
         moves_leases = "zookeeper" not in (source, target)
         assert (report["keys"], report["keys_left_out"]) == (
             (1104, 0) if moves_leases else (1103, 1)
         )
         assert getattr(new.kv.get("leased"), "lease", None) == (lease.id if moves_leases else None)
-        assert report["tokens_rise"] or target in ("etcd", "zookeeper")
-        assert not report["tokens_rise"] or new.kv.put("next", "") > token
+        assert report["tokens_rise"] is not resets_tokens
+        assert resets_tokens or new.kv.put("next", "") > token
 
 
 @pytest.mark.slow
