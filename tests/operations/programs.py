@@ -26,6 +26,7 @@ from tests.operations.ledger import COUNTER, ELEMENTS, Ledger, Thing, Value
 from quorate import AsyncClient
 from quorate.errors import (
     DiskFull,
+    InvalidRequest,
     LockError,
     OutcomeUnknown,
     PathMissing,
@@ -53,6 +54,8 @@ class Programs:
     client: AsyncClient
 
     def __init__(self, ledger: Ledger, chance: Random) -> None:
+        self.is_clock_ahead = False
+        """Serial maps refuse the changes of a program whose clock is over an hour ahead."""
         self.dropped: set[Thing] = set()
         self._ledger = ledger
         self._chance = chance
@@ -121,7 +124,12 @@ class Programs:
         elif key in ELEMENTS:
             values = [value and 1]
         with self._ledger.writing({(thing, key): values}):
-            await KINDS[thing.kind].write(self.client, thing.name, key, value)
+            try:
+                await KINDS[thing.kind].write(self.client, thing.name, key, value)
+            except InvalidRequest as error:
+                if self.is_clock_ahead and thing.kind == "serial map" and "skew" in str(error):
+                    raise Unavailable(str(error)) from error  # it too must leave no trace
+                raise
 
     async def drop(self, thing: Thing) -> None:
         self.dropped.add(thing)

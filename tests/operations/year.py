@@ -291,7 +291,9 @@ class Year:
         for name in names:
             self._note(f"the clock of {name or 'the programs'} is off by {seconds} s")
             self._site.shift_clock(name, seconds)
+            self._programs.is_clock_ahead = not name and seconds > 0
             await self._programs.write_some(may_fail=True)
+            self._programs.is_clock_ahead = False
             await asyncio.sleep(5)
             self._site.shift_clock(name, -seconds)
             await asyncio.sleep(10)
