@@ -110,7 +110,7 @@ def sort(way: str, url: str) -> None:
     """Sort as the caller does."""
     if way == "passing":
         # As if the files were on another cluster.
-        SortedFiles.name_of = SortedFiles.output_of = lambda *_: None  # type: ignore[assignment,method-assign]
+        SortedFiles.name_of = SortedFiles.output_of = lambda *_: None
     quorate.sort(SOURCE, TARGET, format=Records(), engine="local" if way == "caller" else url)
 
 

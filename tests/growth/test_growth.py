@@ -50,7 +50,7 @@ def excess_in_one_pair(row: Row, directory: Path) -> dict[str, tuple[int, int]]:
     if len(sys.modules) > modules:  # the imports would hide what grows
         small = row.costs(row.size, directory / "again")
     large = row.costs(row.size * FACTOR, directory / "large")
-    print(*(f"{name} {small[name]:.0f} {large[name]:.0f}" for name in large), sep=" | ")  # noqa: T201
+    print(*(f"{name} {small[name]:.0f} {large[name]:.0f}" for name in large), sep=" | ")  # noqa: T201  -s shows the costs
     return row.excess(small, large)
 
 

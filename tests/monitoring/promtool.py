@@ -77,7 +77,7 @@ class History:
             present[_with_labels("up", node)] = float(samples is not None)
             for name, value in (samples or {}).items():
                 if "_timestamp_" in name:  # promtool's clock begins at 0
-                    value = value - time.time() + 60 * self._minutes  # noqa: PLW2901
+                    value = value - time.time() + 60 * self._minutes  # noqa: PLW2901  it is moved to promtool's time
                 present[_with_labels(name, node)] = value
         before = self._minutes * LOOKS_A_MINUTE
         for series in self._series.keys() - present.keys():

@@ -84,7 +84,7 @@ async def alone(directory: Path, **settings: object) -> AsyncIterator[Node]:
     address = f"127.0.0.1:{port}"
     values = {"name": "a", "data_dir": str(directory), "listen": address, **settings}
     ports = values.pop("ports", None)
-    node = Node(NodeConfig(peers=(f"a={address}",), **values), ports=ports)  # type: ignore[arg-type]
+    node = Node(NodeConfig(peers=(f"a={address}",), **values), ports=ports)
     await node.start()
     try:
         async with asyncio.timeout(60):
@@ -310,10 +310,10 @@ class TimedFiles(RealFiles):
         self._seconds = seconds
 
     def open(self, path: str) -> File:
-        return TimedFile(super().open(path), self._seconds)  # type: ignore[return-value]
+        return TimedFile(super().open(path), self._seconds)
 
     def create(self, path: str) -> File:
-        return TimedFile(super().create(path), self._seconds)  # type: ignore[return-value]
+        return TimedFile(super().create(path), self._seconds)
 
 
 @pytest.mark.parametrize("slow", [False, True])

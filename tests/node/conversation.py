@@ -95,6 +95,6 @@ async def introduce(node: Node) -> Conversation:
     """Connect as a client once the node leads."""
     address = node.config.address
     async with asyncio.timeout(PATIENCE_SECONDS):
-        while (await probe(address, 0, patience=PATIENCE_SECONDS)).role != "leader":  # noqa: ASYNC110
+        while (await probe(address, 0, patience=PATIENCE_SECONDS)).role != "leader":  # noqa: ASYNC110  the node has no event for it
             await asyncio.sleep(0.05)
     return await Conversation.open(address, Hello(PROTOCOL_VERSION))

@@ -124,7 +124,7 @@ async def test_a_keyword_may_have_any_name(world) -> None:
         (lambda t: t.start(notes, bytes(1 << 20)), LimitExceeded, "pass an id"),
         (lambda _: notes.using(priority=101), InvalidRequest, "-100 to 100"),
         (lambda _: notes.using(queue="a/b"), InvalidRequest, "queue name"),
-        (lambda _: notes.using(at=datetime(2030, 1, 1)), InvalidRequest, "time zone"),  # noqa: DTZ001
+        (lambda _: notes.using(at=datetime(2030, 1, 1)), InvalidRequest, "time zone"),  # noqa: DTZ001  the zone is what is missing
         (lambda _: notes.using(at=datetime.max.replace(tzinfo=UTC)), InvalidRequest, "between"),
         (lambda _: notes.using(delay=float("nan")), InvalidRequest, "delay"),
         (lambda _: notes.using(countdown=1), InvalidRequest, "no option 'countdown'"),
@@ -529,7 +529,7 @@ async def test_a_paused_queue_starts_nothing(world) -> None:
 @in_world
 async def test_a_full_queue_refuses_newcomers_until_there_is_room(world) -> None:
     await world.tasks.limit("default", max_tasks=20)
-    with pytest.raises(QuotaExceeded, match="max_tasks"):  # noqa: PT012
+    with pytest.raises(QuotaExceeded, match="max_tasks"):  # noqa: PT012  any start of the loop may raise it
         for _ in range(25):
             await world.tasks.start(notes.using(keep=0))
     world.worker()
@@ -540,7 +540,7 @@ async def test_a_full_queue_refuses_newcomers_until_there_is_room(world) -> None
 @in_world
 async def test_a_task_starts_only_if_its_transaction_commits(world) -> None:
     world.worker()
-    with pytest.raises(LookupError):  # noqa: PT012
+    with pytest.raises(LookupError):  # noqa: PT012  the error leaves a transaction's block
         async with world.client.transaction() as tx:
             tx.start(notes, "undone")
             raise LookupError
