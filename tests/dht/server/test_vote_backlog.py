@@ -9,6 +9,7 @@ import pytest
 from tests.conformance.cluster import Cluster
 
 from quorate import MapWrites
+from quorate.dht import admission
 from quorate.dht.messages import PaxosRequest
 from quorate.dht.server import paced_votes
 from quorate.dht.server.paced_votes import PacedVotes
@@ -39,6 +40,7 @@ def test_many_waiting_writes_are_retried_less_often(monkeypatch: pytest.MonkeyPa
         send(requests, node, request)
 
     monkeypatch.setattr(PeerRequests, "send", counting)
+    monkeypatch.setattr(admission, "RUNNING_MAX", 1_200)  # as when earlier ones are stuck
     write_while_the_other_owners_are_frozen(1_200, seconds=1)
     assert 1 < max(sent.values()) <= 4
 
@@ -56,6 +58,7 @@ def test_an_owner_that_wakes_up_casts_a_bounded_number_of_votes_per_turn(
         answer(replica, *arguments)
 
     monkeypatch.setattr(SerialReplica, "answer", counting)
+    monkeypatch.setattr(admission, "RUNNING_MAX", 300)
     write_while_the_other_owners_are_frozen(300, seconds=3)
     assert max(turns) <= 2 * PER_TURN
 

@@ -1,15 +1,18 @@
 """Reads and writes the encoded keys of maps, with a class for each kind of map.
 
-The timeout of a queued change of a serial map counts from the last successful change of its key.
+A long queue is no failure: the timeout of a queued call of a serial map counts from the last answer
+to a call that it has waited for.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from itertools import islice
 from typing import Final, Protocol, TypeVar
 
+from quorate.dht.admission import Admission
 from quorate.dht.client.batches import Batches, Waiting, Write, answer_all, split_if_denied
 from quorate.dht.client.changes import Item, KeyT, MapChange, Value, changes
 from quorate.dht.client.listing import drop_map
@@ -44,6 +47,7 @@ from quorate.errors import (
 from quorate.protocol.leaderless import MapConsistency
 from quorate.protocol.leaderless.messages import hybrid_time
 from quorate.protocol.paxos import Operation
+from quorate.runtime.concurrency.tasks import end_of
 from quorate.runtime.ports import Ports
 from quorate.store.health import CLOCK_SKEW_MS
 
@@ -278,6 +282,8 @@ class SerialKeyClient(NodeKeyClient):
         self._caller = ports.randomness.bits(CALLER_BITS) + 1
         self._last = 0
         self._queues: dict[bytes, _KeyQueue] = {}
+        self._admission = Admission()
+        self._answered_at = 0.0
 
     def _next_operation(self) -> Operation:
         now_ms = self._wall() // MILLISECOND
@@ -291,7 +297,9 @@ class SerialKeyClient(NodeKeyClient):
     async def get(self, encoded_key: bytes, level: MapConsistency | None) -> Found | None:
         """Return an encoded key's value."""
         check_serial(level)
-        answer = await self.router.ask(lambda number: ReadSerialKey(number, encoded_key))
+        until = asyncio.get_running_loop().time() + self.router.timeout
+        ask = partial(self.router.ask, lambda number: ReadSerialKey(number, encoded_key))
+        answer = await self._in_turn(ask, until)
         assert isinstance(answer, KeysFound)
         return answer.found[0]
 
@@ -348,7 +356,7 @@ class SerialKeyClient(NodeKeyClient):
             async with queue.lock:
                 # Callers share the wait for a cluster that fails, but a long queue is no failure.
                 until = max(until, queue.answered_at + self.router.timeout)
-                answer = await self._ask(encoded_key, self._next_operation(), make, until)
+                answer = await self._in_turn(partial(self._ask, encoded_key, make), until)
                 queue.answered_at = now()
                 return answer
         finally:
@@ -356,13 +364,26 @@ class SerialKeyClient(NodeKeyClient):
             if not queue.callers:
                 del self._queues[encoded_key]
 
+    async def _in_turn(self, ask: Callable[[float], Awaitable[Result]], until: float) -> Result:
+        """Call `ask` with its deadline, once few enough other calls are running."""
+        call = object()
+        try:
+            if not self._admission.try_begin(call):
+                await end_of(partial(self._admission.wait, call))
+                until = max(until, self._answered_at + self.router.timeout)
+            answer = await ask(until)
+            self._answered_at = asyncio.get_running_loop().time()
+            return answer
+        finally:
+            self._admission.ended(call)
+
     async def _ask(
         self,
         encoded_key: bytes,
-        operation: Operation,
         make: Callable[[int, Operation], ChangeKey | UpdateKey],
         until: float,
     ) -> KeyChanged:
+        operation = self._next_operation()
         doubts: list[None] = []
 
         async def ask(make: Make) -> KeyChanged:

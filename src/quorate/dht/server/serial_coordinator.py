@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, TypeAlias
 
+from quorate.dht.admission import Admission
 from quorate.dht.messages import (
     Decision,
     PaxosReply,
@@ -51,6 +52,7 @@ CLOCK_AHEAD_MS: Final = 3_600_000
 _NO_MAJORITY: Final = (
     "no majority of the key's owners answered in time: the change may have happened, at most once"
 )
+_BUSY: Final = Refusal(RefusalCode.UNAVAILABLE, "the node has too many operations on serial maps")
 
 Decided: TypeAlias = Callable[[Write | Keep | Abandon], None]
 Decide: TypeAlias = Callable[[StoredValue | None, Decided], None]
@@ -64,6 +66,7 @@ class SerialCoordinator:
     def __init__(self, coordinator: Coordinator, randomness: Randomness) -> None:
         self.coordinator = coordinator
         self.jitter = partial(randomness.uniform, 0.0, 1.0)
+        self.admission = Admission()
         self._queues: dict[bytes, deque[_Run]] = {}
 
     def change(
@@ -103,7 +106,7 @@ class SerialCoordinator:
 
         for place, key in enumerate(keys):
             run = _Run(self, Purpose.READ, Operation(0, 0), key, _keep, partial(read, place))
-            run.begin()
+            run.ask_to_begin()
 
     def finish(self, key: bytes, done: Done, holders: Sequence[int] = ()) -> None:
         """Complete an unfinished change of a key, and tell all its owners the last decision.
@@ -128,7 +131,7 @@ class SerialCoordinator:
         queue = self._queues[run.key]
         queue.popleft()
         if queue:
-            queue[0].begin()
+            queue[0].ask_to_begin()
         else:
             del self._queues[run.key]
 
@@ -136,7 +139,7 @@ class SerialCoordinator:
         queue = self._queues.setdefault(run.key, deque())
         queue.append(run)
         if len(queue) == 1:
-            run.begin()
+            run.ask_to_begin()
 
 
 class _Run:
@@ -168,6 +171,17 @@ class _Run:
         self._ended = False
         self._asked: Ask | None = None
         self._proposer: Proposer
+
+    def ask_to_begin(self) -> None:
+        """Begin once the node has room for it, unless that takes as long as a whole call may."""
+        if self._serial.admission.try_begin(self):
+            self.begin()
+            return
+        now = self._operations.now
+        until = now() + CALL_TIMEOUT_NS
+        self._serial.admission.wait(
+            self, lambda: self.begin() if now() < until else self._end(_BUSY)
+        )
 
     def begin(self) -> None:
         """Start a proposer, or start another one under a new placement."""
@@ -249,6 +263,7 @@ class _Run:
         if self._ended:
             return
         self._ended = True
+        self._serial.admission.ended(self)
         self._done(outcome)
         if self.purpose is not Purpose.READ:
             self._serial.next_after(self)

@@ -359,6 +359,7 @@ class MapService:
         await self._scope.close()
         self._functions.close()
         self._votes.close()
+        self._serial.admission.close()
         self._scans.close()
         self._operations.close()
         self._clock.close()
