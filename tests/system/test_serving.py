@@ -169,13 +169,13 @@ def test_the_demo_ends_by_itself_with_the_exact_count() -> None:
 async def answer() -> None: ...
 
 
-def test_open_transactions_are_counted(shared: LocalCluster) -> None:
+def test_open_transactions_are_counted(cluster: LocalCluster) -> None:
     def counted() -> set[str]:
-        pages = [fetch(node.http, "/metrics") for node in shared.nodes]
+        pages = [fetch(node.http, "/metrics") for node in cluster.nodes]
         lines = (line for page in pages for line in page.splitlines())
         return {line for line in lines if line.startswith("quorate_transactions_open")}
 
-    with quorate.Client(shared.url) as client:
+    with quorate.Client(cluster.url) as client:
         with client.transaction() as tx:
             tx.run(answer, undo=answer)
             until(lambda: counted() == {"quorate_transactions_open 1"})

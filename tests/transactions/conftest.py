@@ -81,7 +81,16 @@ def own_servers() -> Iterator[list[Server]]:
 @pytest.fixture
 def own_cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     """A cluster whose nodes a test may kill."""
-    cluster = LocalCluster(tmp_path / "nodes", 3, 0, None, None)
+    yield from _running(LocalCluster(tmp_path / "nodes", 3, 0, None, None))
+
+
+@pytest.fixture
+def own_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    """A node for a test that leaves dead transactions, which no other test could end."""
+    yield from _running(LocalCluster(tmp_path_factory.mktemp("node"), 1, 0, None, None))
+
+
+def _running(cluster: LocalCluster) -> Iterator[LocalCluster]:
     cluster.start()
     try:
         asyncio.run(cluster.ready())

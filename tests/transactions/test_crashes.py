@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 from sqlalchemy import Engine, create_engine, text
-from tests.shared_servers import SharedServers
 from tests.transactions.dying_buyers import own_databases
 from tests.transactions.ending import end_unfinished
 from tests.transactions.shops import Order, books
 
 from quorate import AsyncClient, Client
+from quorate.local_cluster import LocalCluster
 
 ALL = {"payment": "paid", "goods": "shipped"}
 DRIVERS = ("postgresql+psycopg", "mysql+pymysql")
@@ -34,9 +34,9 @@ DRIVERS = ("postgresql+psycopg", "mysql+pymysql")
 )
 @pytest.mark.slow
 def test_a_process_that_dies_at_any_step_leaves_all_or_nothing(
-    programs: str, shared_servers: SharedServers, databases: Callable[[str], str], tmp_path: Path
+    programs: str, own_node: LocalCluster, databases: Callable[[str], str], tmp_path: Path
 ) -> None:
-    url, places = shared_servers.cluster(), list(map(databases, DRIVERS))
+    url, places = own_node.url, list(map(databases, DRIVERS))
     engines = list(map(create_engine, places))
     create_orders(engines)
     program = [sys.executable, "-m", "tests.transactions.dying_buyers", url, str(tmp_path)]

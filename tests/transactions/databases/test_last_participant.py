@@ -17,7 +17,6 @@ import pytest
 from sqlalchemy import Engine, create_engine, text
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import sessionmaker
-from tests.shared_servers import SharedServers
 from tests.transactions.databases.dying_sellers import SELL
 from tests.transactions.databases.servers import HOW_TO_GET, PgBouncer, PostgreSql, is_installed
 from tests.transactions.ending import end_unfinished
@@ -36,6 +35,7 @@ from quorate.errors import (
 )
 from quorate.ledger.ledger import Ledger
 from quorate.ledger.records import part_key
+from quorate.local_cluster import LocalCluster
 from quorate.store.transaction_keys import LANES, OWNERS
 from quorate.store.types import Commit, Put, prefix_range
 from quorate.transactions.coordination import last_participant
@@ -152,9 +152,9 @@ async def frozen_sale(
     indirect=["engine"],
 )
 def test_a_process_that_is_killed_at_any_point_leaves_all_or_nothing(
-    engine: Engine, program: str, shared_servers: SharedServers, tmp_path: Path
+    engine: Engine, program: str, own_node: LocalCluster, tmp_path: Path
 ) -> None:
-    url, database = shared_servers.cluster(), engine.url.render_as_string(hide_password=False)
+    url, database = own_node.url, engine.url.render_as_string(hide_password=False)
     command = [sys.executable, "-m", PROGRAMS, url, str(tmp_path), program, database]
     printed = subprocess.check_output([*command, uuid4().hex[:8]], text=True)
 
