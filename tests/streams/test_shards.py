@@ -715,3 +715,28 @@ def test_a_leader_that_can_read_no_segment_lets_another_node_serve(monkeypatch) 
             assert await numbers_in(client) == list(range(50))
 
     small().run(test)
+
+
+def test_a_new_topic_avoids_a_shard_that_is_moving_and_has_lost_its_majority() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=30) as client:
+            await send(client, range(1))
+            await cluster.replicated(client)
+            planning = await cluster.leader_of("store")
+            shards = planning.node.service(Streams).all
+            (place,) = shards.places.values()
+            shards.planner.note_voters(place.group, place.nodes)  # as after an earlier move
+            lost = next(each for each in cluster.nodes if replica_on(each) and each is not planning)
+            lost.wanted = False
+            lost.kill()
+            await cluster.remove_now(client, lost, force=True)
+
+            async def has_moved() -> bool:
+                return cluster.id_of(lost) not in shards.places["1"].nodes
+
+            await until(has_moved)
+            new = client.topic("new", partitions=4)
+            for partition in range(4):
+                await new.send(b"written", partition=partition)
+
+    Cluster(3, copies=2).run(test)

@@ -33,13 +33,16 @@ from quorate.hosting.groups.staging import Staging
 from quorate.hosting.host import Host, NodeParts
 from quorate.hosting.status import ReplicaSet, ServiceStatus
 from quorate.protocol.quorum import quorum_size
-from quorate.runtime.concurrency.backoff import backoff
+from quorate.runtime.concurrency.backoff import backoff, backoffs
 from quorate.runtime.host import ReadAnswer
 
 DOUBT_SECONDS: Final = 0.25
 """How often a copy in doubt asks for help."""
 REFRESH_SECONDS: Final = 2.0
 """How long a read of the store may take. Raft does not send one again that a link has lost."""
+VOTERS_SECONDS: Final = 2.0
+"""How long a group may take to tell its voters: it may need an election first."""
+FIRST_PAUSE_SECONDS: Final = 0.005
 ASK_EVERY: Final = 8
 """One that only may have been removed asks every so many times: elections need that long too."""
 PAUSE_SECONDS_MIN: Final = 1.0
@@ -114,6 +117,25 @@ class GroupSet(Generic[ReplicaT]):
         """Return whether this node leads a group, and its voters are the nodes of `place`."""
         copy = self.hosted.get(place.group)
         return copy is not None and copy.voters == place.nodes
+
+    async def with_majority(self, places: Mapping[str, Place]) -> list[str]:
+        """Return the groups that have a majority of their voters alive. For the store's leader.
+
+        A group that has lost its majority keeps its voters, wherever the catalogue wants it. So
+        their leaders are asked, unless they have told it before, and a silent group is left out.
+        """
+        voters_of, now = self.planner.voters_of, asyncio.get_running_loop().time
+        until, pauses = now() + VOTERS_SECONDS, backoffs(FIRST_PAUSE_SECONDS, DOUBT_SECONDS)
+        while (silent := [e for e in places.values() if not voters_of(e)]) and now() < until:
+            for place in silent:
+                self._ask_voters(place)
+            await asyncio.sleep(next(pauses))
+        return [name for name, place in places.items() if self.is_majority_up(voters_of(place))]
+
+    def is_majority_up(self, nodes: Sequence[int]) -> bool:
+        """Return whether more than half of `nodes` are members that are alive."""
+        members, is_alive = self._host.store.configuration.identifiers, self._host.peers.is_alive
+        return 2 * sum(node in members and is_alive(node) for node in nodes) > len(nodes)
 
     def abandoned(self) -> list[str]:
         """Return the groups whose last leader was this node, and that can't elect one any more."""

@@ -125,6 +125,10 @@ class Planner:
             self._voters[group] = voters
             self.plan_soon()
 
+    def voters_of(self, place: Place) -> tuple[int, ...]:
+        """Return the voters that a group's leader has told since its last step; () if none has."""
+        return self._voters.get(place.group, ())
+
     def plan_soon(self, seconds: float = COLLECT_SECONDS) -> None:
         """Check all groups again in a moment."""
         if self._closed or not self.catalogue.places or not self._host.store.leads:

@@ -30,7 +30,6 @@ from quorate.hosting.groups.group_set import GroupSet
 from quorate.hosting.host import Host
 from quorate.kv.commands import Refusal
 from quorate.kv.refusals import error_of
-from quorate.protocol.quorum import quorum_size
 from quorate.runtime.concurrency.tasks import result_of
 from quorate.store.types import Delete, DeleteRange, Operation, Put, prefix_end
 from quorate.streams import offsets
@@ -239,7 +238,8 @@ class Catalog:
         """Return the shards that can take new partitions, after creating those that are missing."""
         holders = len(self._host.placement.voting_holders())
         wanted = min(max(holders, 1), SHARDS_MAX, taken.total() + partitions)
-        usable = [int(name) for name, e in self._shards.places.items() if self._takes_partitions(e)]
+        places = {name: e for name, e in self._shards.places.items() if self._takes_partitions(e)}
+        usable = [int(name) for name in await self._shards.with_majority(places)]
         while len(usable) < wanted and len(set(usable) - set(taken)) < partitions:
             if self._host.journal.is_short:  # its copies could not be opened
                 if usable:
@@ -252,7 +252,7 @@ class Catalog:
 
     def is_up(self, place: Place) -> bool:
         """Return whether a majority of a shard's nodes is alive."""
-        return sum(map(self._host.peers.is_alive, place.nodes)) >= quorum_size(len(place.nodes))
+        return self._shards.is_majority_up(place.nodes)
 
     def _takes_partitions(self, place: Place) -> bool:
         # A shard that keeps a removed node may have lost its majority while it was changing.
