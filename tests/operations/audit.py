@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TypeAlias
 
 from tests.operations.kinds import KINDS, ORDERS, THINGS, UNREADABLE, items_of, things_in, things_of
-from tests.operations.ledger import ABSENT, Ledger, Thing
+from tests.operations.ledger import ABSENT, Ledger, Mark, Thing
 from tests.operations.programs import PASSING, Programs
 from tests.operations.site import Site
 
@@ -19,6 +19,8 @@ from quorate.store.health import STORE, ClusterHealth
 
 Found: TypeAlias = dict[Thing, dict[str, int] | None]
 """The values of all things; None if one can't be read."""
+COMMIT_BYTES = 32 * 1024
+"""What SQLite may need for one small commit."""
 WAIT_SECONDS = 90
 WRITABLE = (STORE, "maps", "files")
 PROBE = ("CREATE TABLE IF NOT EXISTS probe(a)", "INSERT INTO probe VALUES (1)")
@@ -101,7 +103,7 @@ class Audit:
                 return health, found
         raise AssertionError
 
-    async def check_full(self) -> None:
+    async def check_full(self, filled: Mark) -> None:
         """Reads go on. The health blames only full disks, and does so while writes are refused.
 
         It may call data unavailable whose writes still fit into the reserve of a full disk.
@@ -110,10 +112,18 @@ class Audit:
             await self._read()
             health = await self.health()
             texts = [each.text for each in health.problems if each.unavailable]
-            if self._errors or not all("full" in e or "no space" in e for e in texts):
+            unread = self._errors.keys() - (self._waiting_for_space(filled) if texts else set())
+            if unread or not all("full" in e or "no space" in e for e in texts):
                 continue
             if texts or not any([await self._is_impaired(e, set()) for e in WRITABLE]):
                 break
+
+    def _waiting_for_space(self, filled: Mark) -> set[Thing]:
+        """Return what can't be read before its last write ends, once a reserve is used up."""
+        if min(map(self.site.free_bytes, self.site.members)) >= COMMIT_BYTES:
+            return set()
+        written = {thing for (thing, _), _ in self._ledger.writes[filled.position :]}
+        return {thing for thing in written if thing.kind in ("database", "serial map")}
 
     async def check(self, *, whole: bool = True) -> None:
         """Everything can be read and is right, transactions are `whole`, and tokens have risen."""

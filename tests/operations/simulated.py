@@ -216,6 +216,9 @@ class SimulatedSite(Site):
         files = self.machines[name].files
         files.capacity = None if free_bytes is None else files.used + free_bytes
 
+    def free_bytes(self, name: str) -> int:
+        return self.machines[name].files.space(DATA).free
+
     def shift_clock(self, name: str, seconds: int) -> None:
         process = self.machines[name].process if name else self._process
         process.clock.wall_offset_ns += seconds * SECOND

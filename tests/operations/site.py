@@ -91,6 +91,10 @@ class Site(ABC):
         """Leave so much space on a disk; None: plenty."""
         raise NotImplementedError
 
+    def free_bytes(self, name: str) -> int:
+        """Return the space on a disk."""
+        raise NotImplementedError
+
     def shift_clock(self, name: str, seconds: int) -> None:
         """Move the wall clock of a member, or with "" that of the programs and commands."""
         raise NotImplementedError

@@ -336,12 +336,13 @@ class Year:
         full = self._some(self._chance.choice((1, len(self._site.members))))
         free = self._chance.choice((0, 5_000, 100_000))
         self._note(f"{full} have {free} bytes left")
+        filled = self._ledger.mark()
         for name in full:
             self._site.limit_disk(name, free)
         await self._programs.write_some(3, may_fail=True)
         await asyncio.sleep(1)
         await self._programs.write_some(may_fail=True)
-        await self._audit.check_full()
+        await self._audit.check_full(filled)
         for name in full:
             self._site.limit_disk(name, None)
         await self._audit.check()
