@@ -14,6 +14,7 @@ from contextvars import Context, copy_context
 from random import Random
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
+from quorate.simulation.disk import PowerLost
 from quorate.simulation.scheduler import MICROSECOND, SECOND, Scheduler
 
 Result = TypeVar("Result")
@@ -138,10 +139,10 @@ class ProcessLoop(asyncio.AbstractEventLoop):
     def _close_coroutines(self) -> None:
         for coroutine in self._coroutines:
             # A compiled coroutine that has ended and had nested functions raises AttributeError
-            # (mypyc 2.4).
+            # (mypyc 2.4). What cleans up finds no running loop, and a disk without power.
             try:  # noqa: SIM105  `suppress` costs three calls for each of a thousand tasks
                 coroutine.close()
-            except (RuntimeError, AttributeError):
+            except (RuntimeError, AttributeError, PowerLost):
                 pass
 
     def _schedule_turn(self, delay: int) -> None:
