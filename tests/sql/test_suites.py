@@ -42,9 +42,6 @@ NOT_IN_CPYTHON = {
         r"regression\.RegressionTests\.test_(collation|executescript_step_through_select)",
         r"regression\.RegressionTests\.test_(large_sql|table_lock_cursor_non_readonly_select)",
     ),
-    "a blob does not notice a change of its row that leaves it long enough": (
-        r"dbapi\.BlobTests\.test_blob_(get_item_error|write_error_row_changed)",
-    ),
     "no calls of a connection, which are not documented": (
         r"dbapi\.ClosedConTests\.test_closed_call",
         r"dbapi\.ModuleTests\.test_disallow_instantiation",
