@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 from collections import Counter
 from contextlib import aclosing
 from dataclasses import replace
@@ -356,3 +358,15 @@ async def test_a_start_counts_also_for_a_topic_that_comes_later(client, other) -
         await asyncio.sleep(1.1)  # of virtual time, between two looks for the topic
         await fill(other.topic("t", values=int), range(5))
         assert (await first).value == 2
+
+
+def test_a_message_that_is_kept_does_not_keep_its_client() -> None:
+    async def main() -> tuple[list[object], weakref.ref]:
+        async with AsyncClient("memory:") as client:
+            await client.topic("t").send(b"kept")
+            messages = [each async for each in client.topic("t").consume(group="g", wait=False)]
+            return messages, weakref.ref(asyncio.get_running_loop())
+
+    (message,), loop = asyncio.run(main())
+    gc.collect()
+    assert (message.value, loop()) == (b"kept", None)

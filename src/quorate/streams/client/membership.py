@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
@@ -237,7 +238,7 @@ class Membership:
         for index, key in keys.items():
             if index not in stored:
                 continue  # its shard has not answered yet
-            owner = Ownership(self._group, key.create_revision, self._lease)
+            owner = Ownership(self._group, key.create_revision, weakref.ref(self._lease))
             place = topic.partition(index), topic.shards[index], stored[index]
             assignments[index] = Assignment(*place, self._source.codec.decode, owner)
             assignments[index].may_skip = index in new and is_earliest(starts[index], index)

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Generic
+from weakref import ReferenceType
 
 import msgspec
 
@@ -29,7 +30,14 @@ class Ownership(msgspec.Struct, frozen=True):
 
     group: str
     token: int
-    lease: SharedLease
+    lease: ReferenceType[SharedLease]
+    """Weak: it leads to the whole client, and the garbage collector can't see through messages."""
+
+    @property
+    def is_proven(self) -> bool:
+        """Whether the member's lease certainly lasts."""
+        lease = self.lease()
+        return lease is not None and lease.proven
 
 
 class Assignment:
@@ -68,12 +76,12 @@ class Assignment:
     @property
     def is_active(self) -> bool:
         """Whether its messages may be given to the program."""
-        return not self.is_leaving and (self.owner is None or self.owner.lease.proven)
+        return not self.is_leaving and (self.owner is None or self.owner.is_proven)
 
     @property
     def is_leased(self) -> bool:
         """Whether no other member can have taken it over, also while it is leaving."""
-        return self.owner is not None and self.owner.lease.proven
+        return self.owner is not None and self.owner.is_proven
 
     def rewind(self, offset: int) -> None:
         """Go on at an offset."""
