@@ -416,6 +416,7 @@ asyncio.run(main(*sys.argv[1:]))
 def back_up_lose_all_and_restore(pods: Pods, values: str, *tls: str) -> None:
     options = ("--values", str(CHART / "ci" / values))
     pods.secrets["backup-login"] = {"username": "saver", "password": "secret"}
+    pods.secrets["backup-key"] = {"passphrase": "words that only the operator knows"}
     pods.apply(*options, "--set=restore.enabled=false")
     pods.start_three()
     saved = pods.python(PROGRAM, "fill", *tls)
