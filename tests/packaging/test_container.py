@@ -124,7 +124,7 @@ def build(root: Path) -> dict[str, str]:
                     shutil.copy(ROOT / source, place)
         elif instruction == "RUN":
             command = ["chroot", str(root), "sh", "-ec", f"cd {directory}; {rest}"]
-            subprocess.run(command, env=environment, check=True, timeout=900)
+            subprocess.run(command, env=environment, check=True)
     return environment
 
 
@@ -140,7 +140,7 @@ def upload_as_the_aws_cli_does(endpoint: str, data: bytes) -> None:
 @pytest.mark.root
 @needs_unshare
 @pytest.mark.soak
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(3600)  # it compiles
 def test_the_image_runs_a_node_with_its_extras_for_an_ordinary_user(image: Path) -> None:
     environment = build(image)
     (user,) = arguments_of("USER")
