@@ -12,7 +12,7 @@ from tests.engines.cassandra_driver import LACKS_DRIVER, need_driver
 
 from quorate.backup import repository, save
 from quorate.codecs.kafka import batches, wire
-from quorate.dht import change_buffer, functions
+from quorate.dht import admission, change_buffer, functions
 from quorate.dht.keys import KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from quorate.drivers.mount import locking, metadata
 from quorate.engines import postgresql
@@ -113,6 +113,7 @@ WRITTEN: Final = {
     "map value size": [VALUE_BYTES_MAX],
     "result of a function": [functions.RESULT_BYTES_MAX],
     "run time of a function": [functions.SECONDS, functions.ABANDONED_MAX],
+    "running calls on serial maps, per client and per node": [admission.RUNNING_MAX],
     "changes queued for a watcher": [change_buffer.KEYS_MAX, change_buffer.BYTES_MAX],
     "`ttl`, `max_idle`": [round(TTL_MS_MAX / 1000 / 86400 / 365.25 / 1e6)],
     "nesting in a merging map": [DEPTH_MAX],
