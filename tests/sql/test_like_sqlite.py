@@ -155,6 +155,8 @@ def without_drawn_rowids(found: dict[Any, Any]) -> dict[Any, Any]:
     def hide(row: str) -> str:
         return re.sub(r"\d+", lambda number: "drawn" if number[0] in drawn else number[0], row)
 
+    # The nodes of an R*Tree have them in binary. Its own rows are still compared.
+    tables |= {key: [] for key in tables if drawn and key[1].endswith("_node")}
     return found | {key: sorted(map(hide, rows)) for key, rows in tables.items()}
 
 
