@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from contextlib import AsyncExitStack
 
 import pytest
@@ -72,9 +71,9 @@ def test_waiting_calls_fail_in_time_if_the_cluster_is_down() -> None:
             with within(4):
                 calls = (stock.put(key, 1) for key in range(200))
                 errors = await asyncio.gather(*calls, return_exceptions=True)
-            unknown = Counter(isinstance(each, OutcomeUnknown) for each in errors)
+            unknown = sum(isinstance(each, OutcomeUnknown) for each in errors)
             assert all(isinstance(each, Unavailable | OutcomeUnknown) for each in errors)
-            assert unknown[True] <= 4 * ROOM, "the others were never sent"
+            assert unknown <= 4 * ROOM, "the others were never sent"
 
     Cluster().run(test)
 

@@ -107,6 +107,7 @@ class Audit:
         """Reads go on. The health blames only full disks, and does so while writes are refused.
 
         It may call data unavailable whose writes still fit into the reserve of a full disk.
+        Only what was written since `filled` may be unreadable, once a reserve is used up.
         """
         async for _ in self.attempts("reads, and a health that names the full disks"):
             await self._read()

@@ -235,7 +235,7 @@ class Planner:
         A step that waits only for nodes that are gone is given up. So is one that only removes
         voters, if those that stay have lost their majority.
         """
-        voters = self._voters.get(place.group, ())
+        voters = self.voters_of(place)
         if voters == place.nodes:
             return voters
         host, broken = self._host, self._broken.get(place.group, ())
