@@ -85,6 +85,13 @@ class Cluster:
             await node.start()
             self.nodes[name] = node
 
+    def is_linked(self) -> bool:
+        """Return whether each node has reached all others. New copies go only to those."""
+        members = [node.status(0).node_id for node in self.nodes.values()]
+        return all(
+            all(map(node._parts.host.peers.is_alive, members)) for node in self.nodes.values()
+        )
+
     async def stop(self, names: str | list[str]) -> None:
         for name in list(names):
             await self.nodes.pop(name).stop()
@@ -189,6 +196,7 @@ def with_cluster(
         cluster = kind(directory, founders)
         try:
             await cluster.start(founders)
+            await until(cluster.is_linked)
             await body(cluster)
             assert not cluster.failures(), cluster.failures()
         finally:
