@@ -27,6 +27,8 @@ GET_PEERS: Final = re.compile(r"make (peers|suites)")
 OTHER_ENGINES: Final = ("file", "etcd", "zookeeper", "postgresql", "cassandra", "mongodb")
 """Each engine passes a contract. So a test with the fixture `url` runs on these only in
 `make proof`, unless it has the mark `every_engine`."""
+SOAK_SECONDS: Final = 1800
+"""When a long form counts as hung. Several need more than the usual limit on a slow machine."""
 IS_LINUX: Final = procfs.exists()
 """False also in the imitation of macOS."""
 
@@ -111,6 +113,8 @@ def _add_implied_marks(item: pytest.Item) -> None:
     engine = called.params.get("url") if called else None
     if engine in OTHER_ENGINES and item.get_closest_marker("every_engine") is None:
         item.add_marker(pytest.mark.soak)
+    elif item.get_closest_marker("soak") and not item.get_closest_marker("timeout"):
+        item.add_marker(pytest.mark.timeout(SOAK_SECONDS))
     if any(GET_PEERS.search(each.kwargs.get("reason", "")) for each in item.iter_markers("skipif")):
         item.add_marker(pytest.mark.peer)
 
