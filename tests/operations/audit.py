@@ -12,6 +12,7 @@ from tests.operations.ledger import ABSENT, Ledger, Mark, Thing
 from tests.operations.programs import PASSING, Programs
 from tests.operations.site import Site
 
+from quorate import ReadConsistency
 from quorate.engines.cluster import ClusterStore
 from quorate.errors import QuorateError
 from quorate.hosting.recovery import LOST
@@ -107,7 +108,8 @@ class Audit:
         """Reads go on. The health blames only full disks, and does so while writes are refused.
 
         It may call data unavailable whose writes still fit into the reserve of a full disk.
-        Only what was written since `filled` may be unreadable, once a reserve is used up.
+        Only what was written since `filled` may be unreadable, once a reserve is used up. Such a
+        database still answers stale reads.
         """
         async for _ in self.attempts("reads, and a health that names the full disks"):
             await self._read()
@@ -118,6 +120,9 @@ class Audit:
                 continue
             if texts or not any([await self._is_impaired(e, set()) for e in WRITABLE]):
                 break
+        for thing in (each for each in self._errors if each.kind == "database"):
+            database = self._programs.client.database(thing.name)
+            await database.execute("SELECT * FROM sqlite_schema", consistency=ReadConsistency.STALE)
 
     def _waiting_for_space(self, filled: Mark) -> set[Thing]:
         """Return what can't be read before its last write ends, once a reserve is used up."""
