@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from tests.conformance.cluster import Cluster
 from tests.shared_servers import SharedServers
 
 import quorate
@@ -22,8 +23,12 @@ WRONG: dict[Any, tuple[object, ...]] = {
     bytes: (5, 1.5, ["a"]),
     int: ("3", 2.5, float("nan"), [1]),
     float: ("3", float("nan"), float("inf"), [1]),
+    bool: ("no", "false", "0"),
+    quorate.ReadConsistency: ("stale", 7),
+    quorate.WatchDetail: ("previous", 7),
 }
 """Values that are wrong for a type. For unions, only those that no part takes."""
+TAKE_NONE = {types.NoneType, bool, quorate.ReadConsistency, quorate.WatchDetail}
 MADE: dict[str, tuple[Any, ...]] = {
     "lock": ("a",),
     "reentrant_lock": ("a",),
@@ -56,7 +61,7 @@ def wrong_values(hint: Any) -> list[object]:
     kinds = set(typing.get_args(hint)) if union else {hint}
     if not kinds - {types.NoneType} or not kinds - {types.NoneType} <= WRONG.keys():
         return []
-    wrong: list[object] = [] if types.NoneType in kinds else [None]
+    wrong: list[object] = [] if kinds & TAKE_NONE else [None]
     for kind in kinds - {types.NoneType}:
         others = kinds - {kind, types.NoneType}
         wrong += [each for each in WRONG[kind] if all(each in WRONG[other] for other in others)]
@@ -148,6 +153,28 @@ def test_a_wrong_argument_is_refused_at_the_call(name: str, shared_servers: Shar
     url = shared_servers.cluster() if name == "accounts" else "memory:"
     assert asyncio.run(accepted_by(url, name)) == []
     assert accepted_by_blocking(url, name) == []
+
+
+@pytest.mark.slow
+def test_a_flag_counts_by_its_truth_and_a_choice_by_its_number() -> None:
+    """A node that gets 1 for True closes the connection, which all calls share."""
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            for yes in (1, "yes"):
+                await client.znodes.put("/parent/child", b"")
+                with pytest.raises(InvalidRequest, match="children"):
+                    await client.znodes.delete("/parent", recursive=None)
+                await client.znodes.delete("/parent", recursive=yes)
+                assert await client.znodes.get("/parent") is None
+            execute = client.database("shop").execute
+            await execute("CREATE TABLE t(x)")
+            for consistency in (None, 0, True):
+                assert (await execute("SELECT 1", consistency=consistency)).scalar() == 1
+            with pytest.raises(InvalidRequest, match="ReadConsistency, not 'stale'"):
+                await execute("SELECT 1", consistency="stale")
+
+    Cluster(1).run(test)
 
 
 @checked

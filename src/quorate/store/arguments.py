@@ -1,11 +1,13 @@
 """Checks the arguments of public methods against their annotations, when they are called.
 
 A wrong type would otherwise fail later, far from the mistake, or harm other calls of the same
-client, which share its messages. Only plain types are checked: text, bytes, numbers and functions.
+client, which share its messages. Only plain types are checked: text, bytes, numbers, flags,
+numbered choices and functions.
 """
 
 from __future__ import annotations
 
+import enum
 import functools
 import inspect
 import math
@@ -107,7 +109,7 @@ def _parameters_of(function: types.FunctionType) -> list[Parameter]:
         if each.kind not in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY):
             continue  # a keyword with its name is not meant for it
         by_place = each.kind is each.POSITIONAL_OR_KEYWORD
-        if parameter := _parameter(each.name, place if by_place else None, hints.get(each.name)):
+        if parameter := _parameter(each, place if by_place else None, hints.get(each.name)):
             found.append(parameter)
     return found
 
@@ -124,12 +126,18 @@ def hints_of(function: types.FunctionType) -> dict[str, Any]:
     return signatures.hints_of(function, unknown=_OtherType)
 
 
-def _parameter(name: str, place: int | None, annotation: Any) -> Parameter | None:
+def _parameter(declared: inspect.Parameter, place: int | None, annotation: Any) -> Parameter | None:
     """Return what an annotation wants of an argument; None for other types."""
+    name = declared.name
+    if isinstance(declared.default, enum.IntEnum) and annotation is type(declared.default):
+        return _choice(name, place, declared.default)
     union = typing.get_origin(annotation) in (typing.Union, types.UnionType)
     wanted = typing.get_args(annotation) if union else (annotation,)
     names = dict.fromkeys(each for each in wanted if each is not types.NoneType)
     optional = len(names) < len(wanted)
+    if list(names) == [bool]:
+        # A node decodes nothing else, and closes the connection that all calls share.
+        return Parameter(name, place, "True or False", _is_flag, frozenset(wanted), plain=bool)
     if not names or not all(each in _KINDS or _is_function(each) for each in names):
         return None
     words, kinds = zip(*(_KINDS.get(each, _FUNCTION) for each in names), strict=True)
@@ -141,7 +149,24 @@ def _parameter(name: str, place: int | None, annotation: Any) -> Parameter | Non
     return Parameter(name, place, text, fits, exact, plain=plain)
 
 
+def _choice(name: str, place: int | None, default: enum.IntEnum) -> Parameter:
+    """A member may be given by its number, and the default as None."""
+    kind = type(default)
+
+    def fits(value: object) -> bool:
+        return value is None or value in list(kind)
+
+    def member(value: Any) -> object:
+        return default if value is None else kind(value)
+
+    return Parameter(
+        name, place, f"a quorate.{kind.__name__}", fits, frozenset({kind}), plain=member
+    )
+
+
 def _plain_number(value: Any) -> object:
+    if isinstance(value, int | float):
+        return value
     if _is_whole(value):
         return operator.index(value)
     is_text = _is_text(value) or _is_bytes(value)  # numpy's have `__float__`
@@ -165,6 +190,11 @@ def _is_text(value: object) -> bool:
 
 def _is_bytes(value: object) -> bool:
     return isinstance(value, bytes | bytearray | memoryview)
+
+
+def _is_flag(value: object) -> bool:
+    """Any value counts by its truth, except for text such as "no", which Python takes for true."""
+    return not isinstance(value, str) or value.lower() in ("", "1", "true", "yes", "on")
 
 
 def _is_whole(value: Any) -> bool:

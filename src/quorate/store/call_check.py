@@ -22,8 +22,8 @@ class Parameter:
     """What an argument has to be.
 
     `place` is None if it can only be given by name. `kind` says in words what `fits`. All values of
-    the `exact` types fit: they are the usual ones, and need no call. `plain` converts another
-    library's number, whose arithmetic may wrap around, to Python's.
+    the `exact` types fit: they are the usual ones, and need no call. `plain` converts the others
+    to such a type: another library's number, whose arithmetic may wrap around, or 1 for True.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class CallCheck:
         self._needs_client = waits or iterates
 
     def check(self, arguments: tuple[object, ...], named: dict[str, object]) -> tuple[object, ...]:
-        """Return the arguments with Python's own numbers, and convert those in `named`.
+        """Return the arguments as values of the annotated types, and convert those in `named`.
 
         Raises InvalidRequest if an argument does not fit, or the caller is in the wrong place.
         """
@@ -105,12 +105,12 @@ class CallCheck:
     ) -> tuple[object, ...]:
         if not parameter.fits(value):
             raise self._refusal(parameter, value)
-        if parameter.plain is None or isinstance(value, (int, float)):
+        if parameter.plain is None or (converted := parameter.plain(value)) is value:
             return arguments
-        place, number = parameter.place, parameter.plain(value)
+        place = parameter.place
         if place is not None and place < len(arguments):
-            return (*arguments[:place], number, *arguments[place + 1 :])
-        named[parameter.name] = number
+            return (*arguments[:place], converted, *arguments[place + 1 :])
+        named[parameter.name] = converted
         return arguments
 
     def _refusal(self, parameter: Parameter, value: object) -> InvalidRequest:

@@ -425,8 +425,6 @@ def settings_of(
             f'keep_bytes must be a non-negative number or "forever", not {keep_bytes!r}'
         )
     if compact is not None:
-        if not isinstance(compact, bool):
-            raise InvalidRequest(f"compact must be True or False, not {compact!r}")
         changes["compact"] = compact
     if message_bytes is not None:
         changes["batch_bytes"] = message_bytes
