@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -35,6 +36,8 @@ def quorate(
     monkeypatch.setattr(external, "FRESH_SECONDS", 0.1)
     for module in (external, migration):
         monkeypatch.setattr(module, "VALID_SECONDS", 0.3)
+    # A command freezes all objects at its start. Here those include the garbage of closed clients.
+    monkeypatch.setattr(gc, "freeze", lambda: None)
     return lambda *arguments: here(capsys, *arguments, "--timeout", "60")
 
 
