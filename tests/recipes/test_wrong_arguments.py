@@ -186,7 +186,7 @@ class Caller:
 def test_any_number_of_unchecked_arguments_may_stand_before_a_named_one() -> None:
     assert Caller().call(str, 0, 1.5, undo="back") == ((0, 1.5), "back")
     with pytest.raises(InvalidRequest, match="undo must be text or None, not 5"):
-        Caller().call(str, 0, 1.5, undo=5)  # type: ignore[arg-type]
+        Caller().call(str, 0, 1.5, undo=5)
 
 
 def thing_of(client: Any, name: str) -> Any:
