@@ -49,6 +49,8 @@ BENCHMARKS: Final = {
     "gossip": (),
 }
 """The options of each module, in the order of the page."""
+LAST_CHANGE: Final = "git log -1 --format=%h -- src pyproject.toml 2>/dev/null"
+"""Prints the commit that is measured. Committing the results of some tables does not change it."""
 
 
 def main() -> int:
@@ -84,7 +86,7 @@ def measure(name: str) -> page.Run | None:
     return page.Run(
         command,
         compiled=not str(core.__file__).endswith(".py"),
-        commit=subprocess.getoutput("git rev-parse --short HEAD 2>/dev/null") or "unknown",
+        commit=subprocess.getoutput(LAST_CHANGE) or "unknown",
         date=time.strftime("%F"),
         machine=machine.describe(),
         stolen=round(steal.percent(), 1),
