@@ -9,6 +9,7 @@ import ctypes
 import gc
 import os
 import sys
+import threading
 import time
 import weakref
 from collections.abc import Callable, Generator, Iterable
@@ -110,6 +111,20 @@ def pytest_runtest_makereport(
     if report.failed:
         item.stash[_HAS_FAILED] = True
     return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(fixturedef: pytest.FixtureDef) -> Generator[None, Any, Any]:
+    """Refuse a thread that would go on during other files: it calls what their tests patch."""
+    before = set(threading.enumerate())
+    value = yield
+    if fixturedef.scope in ("package", "session"):
+        for thread in set(threading.enumerate()) - before:
+            thread.join(EXIT_SECONDS)
+            if thread.is_alive():
+                text = f"{fixturedef.argname} runs the thread {thread.name}: scope it to a module"
+                pytest.fail(text, pytrace=False)
+    return value
 
 
 # The outermost, so that pytest has let go of the captured log records, which refer to nodes.

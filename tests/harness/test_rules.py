@@ -50,6 +50,21 @@ class TestFixture:
 
 def test_last(): assert kept.pop(0).wait() == -9
 """
+THREADS = """
+import threading, pytest
+
+def serve():
+    stop = threading.Event()
+    threading.Thread(target=stop.wait, name="server", daemon=True).start()
+    yield
+    stop.set()
+
+of_the_file = pytest.fixture(serve, scope="module", name="of_the_file")
+of_the_run = pytest.fixture(serve, scope="session", name="of_the_run")
+
+def test_of_the_file(of_the_file): pass
+def test_of_the_run(of_the_run): pass
+"""
 STALLS = """
 import os, pytest
 from tests.harness import stalls
@@ -103,6 +118,12 @@ def test_what_a_test_leaves_behind_fails_it(tmp_path: Path) -> None:
     assert failed == {"test_child", "test_orphan", "test_memory", "test_cluster", "test_socket"}
     assert "test_child left a process behind: sleep 601" in output
     assert re.search(r"test_memory left 1\d\d MiB", output)
+
+
+def test_the_thread_of_a_fixture_must_end_with_its_file(tmp_path: Path) -> None:
+    failed, output = run(tmp_path, THREADS, QUORATE_TEST_EXIT_SECONDS="0")
+    assert failed == {"test_of_the_run"}
+    assert "of_the_run runs the thread server" in output
 
 
 def test_a_stall_is_blamed_on_the_owner_of_the_node(tmp_path: Path) -> None:

@@ -29,7 +29,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         cluster.stop()
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def root(cluster: LocalCluster) -> Iterator[quorate.Client]:
     with quorate.Client(cluster.url, credentials=ROOT, timeout=60) as client:
         yield client

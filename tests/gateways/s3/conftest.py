@@ -1,4 +1,4 @@
-"""One gateway to a store in memory for all tests of this directory, and a bucket for each."""
+"""A gateway to a store in memory for each file of this directory, and a bucket for each test."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from tests.gateways.s3.gateway import Served, client_of, serving
 _numbers = count()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def served() -> Iterator[Served]:
     with serving() as found:
         yield found
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def address(served: Served) -> str:
     return served.address
 
