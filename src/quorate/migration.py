@@ -133,6 +133,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """The users of the source, if the target has no accounts."""
     keys_left_out: int = 0
     """The number of keys with a lease, if one of the engines can't move leases."""
+    must_enable_accounts: bool = False
+    """Whether the source requires a login, and the target could, but did not at the start."""
 
     @property
     def equal(self) -> bool:
@@ -194,6 +196,7 @@ class Migration:
         self._renewed = -LEASES_SECONDS
         self._copied = 0
         self._total = 0
+        self._must_enable_accounts = False
 
     async def run(self, cut_over: asyncio.Event) -> Report:
         """Copy everything, follow the changes until `cut_over` is set, and compare both stores.
@@ -235,6 +238,8 @@ class Migration:
         needed: tuple[str, ...] = ()
         if isinstance(source, HasAccounts) and isinstance(target, HasAccounts):
             needed = await move_accounts(source.accounts, target.accounts)
+            old, new = await source.accounts.book(), await target.accounts.book()
+            self._must_enable_accounts = old.enabled and not new.enabled
         if has_history:
             if progress.is_equal:  # the target's transactions may have got their origins
                 progress = await self._begin_again()
@@ -442,6 +447,7 @@ class Migration:
             passwords_needed=needed,
             users_left_out=await self._users_left_out(),
             keys_left_out=left_out,
+            must_enable_accounts=self._must_enable_accounts,
         )
 
     async def _finish(self, progress: Progress) -> None:

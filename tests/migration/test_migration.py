@@ -92,6 +92,7 @@ def test_keys_leases_and_users_are_copied_during_writes(tmp_path: Path, source: 
         report = report_of(process)
         assert report["keys"] == KEYS + 1
         assert report["passwords_needed"] == ["ann"]
+        assert not report["must_enable_accounts"]
         assert new.kv.get("ending") is None
         assert new.kv.get("k/001000") is None
         for key, value, holder in (
@@ -174,6 +175,7 @@ def test_an_etcd_that_requires_logins_is_copied(tmp_path: Path, release: Path) -
             assert old.accounts.book().enabled
         report = report_of(migrate(login, new_url, "--once"))
         assert report["passwords_needed"] == ["ann", "root"]
+        assert report["must_enable_accounts"]
         assert report["keys"] == 1
 
 
@@ -281,6 +283,22 @@ def test_users_that_the_target_cannot_have_are_named(new_store) -> None:
         old.accounts.add_user("ann", "secret")
     report = report_of(migrate(old_url, new_store("postgresql"), "--once"))
     assert report["users_left_out"] == ["ann"]
+
+
+@pytest.mark.slow
+def test_an_open_target_is_reported_also_if_no_user_needs_a_password(tmp_path: Path) -> None:
+    with cluster(tmp_path / "old") as old_url, cluster(tmp_path / "new") as new_url:
+        for url in (old_url, new_url):  # as after an interrupted run
+            with quorate.Client(url) as client:
+                client.accounts.add_user("root", "secret")
+                client.accounts.grant_role("root", "root")
+                if url == old_url:
+                    client.accounts.enable()
+        login = old_url.replace("://", "://root:secret@")
+        command = [sys.executable, "-m", "quorate", "migrate", login, new_url]
+        output = subprocess.check_output([*command, "--once", "--handover"], text=True)
+    assert "passwords" not in output
+    assert "quorate auth enable" in output
 
 
 @pytest.mark.slow

@@ -371,7 +371,9 @@ def _print_report(report: Report, target: str, *, is_trial: bool) -> None:
         print(f"left out the users {', '.join(report.users_left_out)}: the target has no accounts")
     if report.passwords_needed:
         names = ", ".join(report.passwords_needed)
-        print(f"passwords can't be moved: set new ones for {names}, then enable accounts")
+        print(f"passwords can't be moved: set new ones for {names}")
+    if report.must_enable_accounts:
+        print("the target requires no login: once its users can log in, run quorate auth enable")
     use = "try the copy" if is_trial else "start your programs"
     print(f"{use} with the URL {without_password(target)}")
 
