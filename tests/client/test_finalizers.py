@@ -53,12 +53,23 @@ stack.enter_context(client.registry("r").view())
 threading.Thread(target=client.lock("l").acquire, daemon=True).start()
 closes, connects = Closes(quorate.sql.connect("memory:"), quorate.Client("memory:")), Connects()
 """
+FREED_LAST = """
+import logging
+logging.keeps = lambda: None  # so these globals are freed after those of Quorate's modules
+import quorate
+
+client = quorate.Client("memory:")
+versions, events = client.config("c", 0).watch(timeout=0.01), client.kv.watch("a")
+list(versions)
+held = client.lock("l").acquire()
+"""
 
 
 @pytest.mark.slow
-def test_a_program_exits_whatever_is_still_open() -> None:
+@pytest.mark.parametrize("program", [LEFT_OPEN, FREED_LAST], ids=["left open", "freed last"])
+def test_a_program_exits_whatever_is_still_open(program: str) -> None:
     done = subprocess.run(
-        [sys.executable, "-c", LEFT_OPEN], capture_output=True, text=True, timeout=120, check=False
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=False
     )
     assert done.returncode == 0, done.stderr
     assert "Traceback" not in done.stderr

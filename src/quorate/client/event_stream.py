@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
@@ -123,9 +124,10 @@ class EventStream:
         waiting, self._next = self._next, None
         await _close(self._watch, waiting)
 
-    def __del__(self) -> None:
+    def __del__(self, is_exiting: Callable[[], bool] = sys.is_finalizing) -> None:
         # A loop that ended with `break` leaves the watch open, and its events would pile up.
-        if not self._closed and self._process.is_current:
+        # At exit, Python may have cleared the globals of all our modules.
+        if not is_exiting() and not self._closed and self._process.is_current:
             with suppress(RuntimeError):  # the event loop is closed
                 self._loop.call_soon_threadsafe(_begin_to_close, self._watch, self._next)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
@@ -105,8 +106,9 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
             await ended(task)
         await self._pages.aclose()
 
-    def __del__(self) -> None:
-        if self._next is not None and self._process.is_current:
+    def __del__(self, is_exiting: Callable[[], bool] = sys.is_finalizing) -> None:
+        # At exit, Python may have cleared the globals of all our modules.
+        if not is_exiting() and self._next is not None and self._process.is_current:
             with suppress(RuntimeError):  # its event loop is closed
                 self._next.get_loop().call_soon_threadsafe(self._next.cancel)
 
