@@ -3,11 +3,12 @@
 The format is detected from the names and first bytes of the files. Files with columns need a --key,
 such as --key amount:desc. Lines are sorted bytewise, or according to the options of GNU sort.
 
-Equal rows keep their order, across all files in the order in which you name them. OUT appears only
-once it is complete, synced to disk and verified against the inputs, and OUT.manifest.json describes
-it. The sort needs twice the input size in free space on the output disk, plus the uncompressed size
-of any compressed inputs. For files with columns, that size is an estimate. An interrupted sort
-leaves nothing behind, unless you pass --resume.
+Equal rows keep their order, across all files in the order in which you name them. With the options
+of GNU sort, that needs -s. OUT appears only once it is complete, synced to disk and verified
+against the inputs, and OUT.manifest.json describes it. The sort needs twice the input size in free
+space on the output disk, plus the uncompressed size of any compressed inputs. For files with
+columns, that size is an estimate. An interrupted sort leaves nothing behind, unless you pass
+--resume.
 """
 
 from __future__ import annotations

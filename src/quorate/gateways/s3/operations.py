@@ -2,7 +2,8 @@
 
 Invariant: whatever is not listed here is refused by name. Otherwise a request that deletes the tags
 of an object could delete the object, and one that asks for encryption could succeed without it.
-Only a download may have names that S3 does not know, since links and CDNs add their own.
+Links and CDNs add names of their own, so a request for an object may have parameters with values
+that S3 does not know, and a download may have such headers too.
 """
 
 from __future__ import annotations
