@@ -20,7 +20,6 @@ BY_NAME: Final = {
     "quorate.loading": "it is the one way for tables",
     "quorate.aliases": "the public paths of drivers lie below the drivers",
     "quorate.sql": "it offers the names of such a path",
-    "quorate.cli.tasks.worker_program": "it imports the user's modules",
     "quorate.runtime.interpreter.named_functions": "it imports the user's modules",
     "quorate.transactions.encoding.imports": "it imports the user's modules",
     "quorate.sorting.systems": "it imports Dask, Ray or Spark",

@@ -25,6 +25,7 @@ from quorate import (
     TaskFailed,
     TaskMissing,
 )
+from quorate.cli.tasks.worker_program import load_program
 from quorate.tasks import Retry, current_task, transitions
 from quorate.transactions.encoding.imports import find
 
@@ -570,14 +571,20 @@ with quorate.Client("memory:") as client:
 """
 
 
+@pytest.mark.parametrize(
+    "load",
+    [lambda: find("unguarded:add", "function"), lambda: load_program(["unguarded"])],
+    ids=["for a task", "from its command line"],
+)
 def test_a_script_without_a_main_guard_starts_no_task_when_a_worker_imports_it(
-    tmp_path, monkeypatch
+    tmp_path, monkeypatch, load
 ) -> None:
+    monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr("quorate.tasks.definition.declarations", {})
     (tmp_path / "unguarded.py").write_text(SCRIPT)
     with pytest.raises(InvalidRequest, match="put that code below `if __name__"):
-        find("unguarded:add", "function")
+        load()
     try:
         assert importlib.import_module("unguarded").add(1, 2) == 3, "a program may import it"
     finally:

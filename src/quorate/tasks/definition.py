@@ -20,7 +20,7 @@ from quorate.tasks.starts import Start
 from quorate.tasks.timing import YEARS_MAX_SECONDS, next_tick
 from quorate.transactions.encoding import values
 from quorate.transactions.encoding.annotations import origin_of
-from quorate.transactions.encoding.imports import is_imported_by_find
+from quorate.transactions.encoding.imports import is_imported_by_worker
 from quorate.transactions.steps.caller import check_timeout, planned_call
 from quorate.transactions.steps.functions import parameters_of, path_of, shown
 from quorate.transactions.steps.retries import ONCE, Retry
@@ -291,11 +291,11 @@ def start_of(
     """Return what the store needs to start a task or a plain function. Raises InvalidRequest."""
     found = function if isinstance(function, Task) else Task(function, Options())
     path = found.path
-    if is_imported_by_find(module := path.partition(":")[0]) and not found.options.name:
+    if is_imported_by_worker(module := path.partition(":")[0]) and not found.options.name:
         # Each import by a worker would start one more task, for which a worker imports it again.
         raise InvalidRequest(
             f"{module} starts its own task while a worker imports it: put that code below "
-            '`if __name__ == "__main__":`'
+            '`if __name__ == "__main__":`, or give the task a name, so that it starts once'
         )
     return found.options.start(path, found.function, arguments, keywords)
 

@@ -10,13 +10,13 @@ import types
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
 from quorate.errors import InvalidRequest
 from quorate.tasks.outbox.table import dialect_of
 from quorate.transactions import Service
+from quorate.transactions.encoding.imports import import_for_worker
 from quorate.transactions.enlisting.engines import django_support
 from quorate.transactions.steps.own_sessions import use_app
 
@@ -50,7 +50,7 @@ def load_program(modules: Sequence[str]) -> Program:
         if name:
             _load_django(program)
         for name in modules:
-            program.resources += _resources(list(_variables(import_module(name))))
+            program.resources += _resources(list(_variables(import_for_worker(name))))
     except ImportError as error:
         raise InvalidRequest(f"the module {name!r} can't be imported: {error}") from error
     engines = [each for each in (*program.resources, *_own_engines()) if _may_have_outbox(each)]

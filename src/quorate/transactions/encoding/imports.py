@@ -39,7 +39,7 @@ def find(path: str, what: str) -> Any:
     """Return what has a path. Raises InvalidRequest, which calls it `what`."""
     module, _, name = _for_every_python(path).partition(":")
     try:
-        found: Any = _main() if module == _main_name() else _import(module)
+        found: Any = _main() if module == _main_name() else import_for_worker(module)
         for part in filter(None, name.split(".")):
             found = getattr(found, part)
     except (Exception, SystemExit) as error:  # an import runs the module
@@ -49,12 +49,13 @@ def find(path: str, what: str) -> Any:
     return found
 
 
-def is_imported_by_find(module: str) -> bool:
-    """Return whether a module's top level is running now, because `find` needs one of its names."""
+def is_imported_by_worker(module: str) -> bool:
+    """Return whether a module's top level is running now, because a worker needs its names."""
     return module in _importing
 
 
-def _import(module: str) -> ModuleType:
+def import_for_worker(module: str) -> ModuleType:
+    """Import a module of the user's program. Raises whatever its top level raises."""
     if module in sys.modules:
         return import_module(module)
     _importing.add(module)
