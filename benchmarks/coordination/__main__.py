@@ -111,15 +111,10 @@ async def _close(bench: workloads.Bench) -> None:
 async def _measure_one(
     workload: workloads.Workload, bench: workloads.Bench, into: dict[str, list[float]]
 ) -> None:
-    """Run one workload; one that fails leaves no number, and says so."""
+    """Run one workload. An error ends the run: a row without a peer would flatter Quorate."""
     await warm_up.until_idle()
-    try:
-        async with asyncio.timeout(WORKLOAD_SECONDS):
-            numbers = await workload(bench)
-    except Exception as error:  # noqa: BLE001  one failure must not lose the other numbers
-        text = f"{bench.peer.name}: {workload.__name__} failed: {error!r}"
-        print(text, file=sys.stderr)
-        return
+    async with asyncio.timeout(WORKLOAD_SECONDS):
+        numbers = await workload(bench)
     for name, value in numbers.items():
         into.setdefault(name, []).append(value)
     if workload is workloads.failover:

@@ -139,15 +139,15 @@ class EtcdDriver(Driver):
         self._client = aetcd.Client(host=host, port=int(port), options=options)
         await self._client.connect()
         self._lease = 0
-        self._watches: list[asyncio.Task[None]] = []
+        self._tasks: list[asyncio.Task[None]] = []
         channel = self._client.channel
         self._lock = channel.unary_unary("/v3lockpb.Lock/Lock")
         self._unlock = channel.unary_unary("/v3lockpb.Lock/Unlock")
 
     async def close(self) -> None:
-        for task in self._watches:
+        for task in self._tasks:
             task.cancel()
-        await asyncio.gather(*self._watches, return_exceptions=True)
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._client.close()
 
     async def put(self, number: int, value: bytes = VALUE) -> None:
@@ -160,6 +160,7 @@ class EtcdDriver(Driver):
     async def acquire(self, name: str) -> Any:
         if not self._lease:
             self._lease = (await self._client.lease(LOCK_TTL)).id
+            self._tasks.append(asyncio.create_task(self._renew_lease()))
         request = field(1, name.encode()) + number_field(2, self._lease)
         return field_of(await self._lock(request), 2)
 
@@ -173,7 +174,13 @@ class EtcdDriver(Driver):
             async for event in watch:
                 seen(event.kv.value)
 
-        self._watches.append(asyncio.create_task(follow()))
+        self._tasks.append(asyncio.create_task(follow()))
+
+    async def _renew_lease(self) -> None:
+        """The other clients do this by themselves. Their turns last longer than a lease."""
+        while True:
+            await asyncio.sleep(LOCK_TTL / 3)
+            await self._client.refresh_lease(self._lease)
 
 
 class ZooKeeperDriver(Driver):

@@ -96,16 +96,10 @@ async def _one_pass(bench: Bench) -> list[float]:
 async def _measure_one(
     workload: Workload, bench: Bench, recipe: str, into: dict[str, list[float]]
 ) -> None:
-    """Run one workload; one that fails leaves no number, and says so."""
+    """Run one workload. An error ends the run: a row without a peer would flatter Quorate."""
     await warm_up.until_idle()
-    try:
-        async with asyncio.timeout(WORKLOAD_SECONDS):
-            numbers = await workload(bench, recipe)
-    except Exception as error:  # noqa: BLE001  one failure must not lose the other numbers
-        text = f"{bench.peer.name}: {workload.__name__} of the {recipe} failed: {error!r}"
-        print(text, file=sys.stderr)
-    else:
-        _note(numbers, into)
+    async with asyncio.timeout(WORKLOAD_SECONDS):
+        _note(await workload(bench, recipe), into)
 
 
 def _note(numbers: Numbers, into: dict[str, list[float]]) -> None:
