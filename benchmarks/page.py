@@ -5,13 +5,12 @@ from __future__ import annotations
 import re
 import textwrap
 from pathlib import Path
-from statistics import mode
 from typing import Final, NamedTuple
 
 import msgspec
 
 from benchmarks.machine import STOLEN_MAX
-from benchmarks.report import OURS, Table, cell, markdown
+from benchmarks.report import NOT_WARM, OURS, Table, cell, markdown
 
 ROOT: Final = Path(__file__).parents[1]
 RESULTS: Final = ROOT / "benchmarks" / "results.json"
@@ -98,9 +97,9 @@ def save(results: Results) -> None:
 
 def page(results: Results) -> str:
     """Return the page with all figures."""
-    usual = mode(map(_setup, results.values()))
-    sections = [_sections(run, usual) for run in results.values()]
-    intro = _wrapped(f"Unless a table says otherwise, it was measured {usual}.")
+    setups = list(dict.fromkeys(map(_setup, results.values())))
+    sections = [_sections(run, setups.index(_setup(run)) + 1) for run in results.values()]
+    intro = "\n".join(f"- Setup {number}: {each}." for number, each in enumerate(setups, 1))
     return TEMPLATE.read_text(encoding="utf-8").replace("{tables}", "\n\n".join([intro, *sections]))
 
 
@@ -109,13 +108,14 @@ def readme(results: Results) -> str:
     text = README.read_text(encoding="utf-8")
     lines = ["| | Quorate | peer | the peer is |", "|---|---:|---:|---|"]
     for each in HEADLINE_ROWS:
-        rows = (row for table in results[each.benchmark].tables for row in table.rows)
-        values = next(row.values for row in rows if row.label == each.row)
+        rows = ((table, row) for table in results[each.benchmark].tables for row in table.rows)
+        table, values = next((table, row.values) for table, row in rows if row.label == each.row)
+        peer = each.peer_label + (" (warm-up unfinished)" if NOT_WARM in table.method else "")
         ours, theirs = values[OURS], values.get(each.peer)
         if isinstance(ours, float) and isinstance(theirs, float):
             is_behind = ours > theirs if each.label.endswith(LOWER_IS_BETTER) else ours < theirs
             own = f"**behind:** {cell(ours)}" if is_behind else cell(ours)
-            lines.append(f"| {each.label} | {own} | {cell(theirs)} | {each.peer_label} |")
+            lines.append(f"| {each.label} | {own} | {cell(theirs)} | {peer} |")
     machines = {results[each.benchmark].machine for each in HEADLINE_ROWS}
     machine = min(machines) if len(machines) == 1 else "not the same one for every row"
     how = (
@@ -129,13 +129,12 @@ def readme(results: Results) -> str:
 
 def _setup(run: Run) -> str:
     build = "the compiled build" if run.compiled else "a plain install"
-    return f"on {run.machine}, with {build} of commit {run.commit}"
+    return f"{run.machine}, with {build} of commit {run.commit}"
 
 
-def _sections(run: Run, usual_setup: str) -> str:
+def _sections(run: Run, setup: int) -> str:
     which = "Measured" if len(run.tables) == 1 else f"These {len(run.tables)} tables were measured"
-    how = f"{which} by `{run.command}`"
-    how += "." if _setup(run) == usual_setup else f" {_setup(run)}."
+    how = f"{which} by `{run.command}` (setup {setup})."
     if run.stolen > STOLEN_MAX:
         how += (
             f" These figures are **inconclusive**: other virtual machines took {run.stolen:.0f} % "

@@ -17,6 +17,7 @@ import msgspec
 from benchmarks import warm_up
 
 OURS: Final = "quorate"
+NOT_WARM: Final = "reached its time limit, so it may be faster than it is here"
 Samples = dict[str, dict[str, list[float]]]
 """Peer → metric → one value per round."""
 
@@ -134,7 +135,7 @@ def new_parser(module: str, description: str | None) -> argparse.ArgumentParser:
 def with_warning(shown: Table) -> Table:
     """Return a table whose method names those of its systems that have not become warm."""
     warnings = (
-        f" The warm-up of `{name}` reached its time limit, so it may be faster than it is here."
+        f" The warm-up of `{name}` {NOT_WARM}."
         for name in shown.peers
         if name in warm_up.UNFINISHED
     )

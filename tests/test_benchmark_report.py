@@ -9,7 +9,7 @@ from benchmarks import page
 from benchmarks.coordination.protobuf import field, field_of, number_field
 from benchmarks.recipes.metrics import EMBEDDED, METRICS
 from benchmarks.regression.verdict import Comparison, Row, verdict
-from benchmarks.report import Metric, markdown, publish, row, table
+from benchmarks.report import Metric, markdown, publish, row, table, with_warning
 
 QUICKER = Metric("ms", "a lock (ms)", higher=False, floor=1)
 MORE = Metric("rate", "locks/s", higher=True, floor=1)
@@ -56,6 +56,14 @@ def test_the_readme_has_eight_figures_and_says_where_we_are_behind() -> None:
     rows = page.HEADLINE.search(page.readme(page.load()))[0].split("---|\n")[1].splitlines()
     assert len(rows) == len(page.HEADLINE_ROWS) == 8
     assert any("**behind:**" in each for each in rows)
+
+
+def test_the_readme_says_if_a_warm_up_did_not_finish(monkeypatch) -> None:
+    results = page.load()
+    monkeypatch.setattr("benchmarks.warm_up.UNFINISHED", ["minio"])
+    tables = results["files.minio"].tables
+    tables[:] = map(with_warning, tables)
+    assert "| MinIO (warm-up unfinished) |" in page.readme(results)
 
 
 def test_no_other_page_has_measured_rates() -> None:

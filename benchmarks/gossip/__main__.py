@@ -40,7 +40,7 @@ def deaths(largest: int) -> report.Table:
             label = f"{nodes:,} nodes: {what} (s)"
             found[label] = [value]
             metrics.append(report.Metric(label, label, higher=False, limit=limit))
-    method = "Measured in virtual time. The goals come from [the formula](internals/gossip.md)."
+    method = "Measured in virtual time."  # the goals follow from docs/internals/gossip.md
     return report.table("Gossip: failure detection", method, {report.OURS: found}, metrics)
 
 
@@ -62,7 +62,7 @@ def false_deaths(largest: int) -> report.Table:
         "Every 20th node stalls repeatedly: it receives messages and sends none, while its "
         "timers run. The table counts how often any node declared a healthy one dead within a "
         "minute of virtual time. Plain SWIM is the same code, but nodes never suspect themselves, "
-        "and all suspicions last equally long. The goal is a tenth of its count."
+        "and all suspicions last equally long."
     )
     return report.table("Gossip: false positives", method, samples, metrics)
 
