@@ -612,7 +612,8 @@ class Connection(asyncio.Protocol):
             return
         self._stop_timer()
         self.flush()
-        transport.close()
+        if not transport.is_closing():  # a second `close` makes asyncio's TLS transport unusable
+            transport.close()
         self._timer = loop.call_later(CLOSE_SECONDS, transport.abort)
 
     def _stop_timer(self) -> None:

@@ -45,6 +45,7 @@ from quorate.runtime.transport.handshake import (
     decode_answer,
     encode_hello,
 )
+from quorate.runtime.transport.nested_tls import start_nested_tls
 
 
 @dataclass(frozen=True)
@@ -102,14 +103,7 @@ class Dialer:
             transport.set_protocol(connection)
             connection.connection_made(transport)
             return
-        host, loop = split_address(address)[0], asyncio.get_running_loop()
-        try:
-            secured = await loop.start_tls(transport, connection, self.tls, server_hostname=host)
-        except BaseException:
-            transport.abort()
-            raise
-        if secured is None or secured.is_closing():
-            raise ConnectionResetError("the connection has ended")
+        secured = await start_nested_tls(transport, connection, self.tls, split_address(address)[0])
         connection.connection_made(secured)
         watch_certificate(secured, self.tls)
 
