@@ -66,6 +66,8 @@ class Laptop:
             raise ConnectionRefusedError
         elif self.elsewhere == "unresolvable":
             raise socket.gaierror
+        elif self.elsewhere == "a bug":
+            raise TypeError("a bug in a library")
         elif self.elsewhere == "dropped":
             await asyncio.Event().wait()
         await self._ports.network.connect(factory, host, port, tls)
@@ -309,3 +311,14 @@ def test_a_link_that_is_cut_one_way_makes_nobody_seem_down(*, is_from_leader: bo
             assert any("can't reach each other" in each.text for each in health.problems)
 
     Cluster().run(test)
+
+
+@pytest.mark.parametrize("kind", [DATABASE, PLAIN_MAP], ids=["database", "map"])
+def test_an_unexpected_error_on_one_path_leaves_the_others(kind: Kind, caplog) -> None:
+    async def test(cluster: Cluster) -> None:
+        leader = await cluster.leader_of("store")
+        follower = next(each for each in cluster.nodes if each is not leader)
+        await use(kind, Laptop(cluster, follower, elsewhere="a bug").client())
+
+    Cluster().run(test)
+    assert "a bug in a library" in caplog.text

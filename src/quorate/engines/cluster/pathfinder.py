@@ -184,6 +184,10 @@ class Pathfinder(Dialer):
             )
         except QuorateError as error:
             return error
+        except Exception as error:  # noqa: BLE001  it is logged
+            # Otherwise it would end the other paths, and the search for the leader with them.
+            logger.exception("connecting to %s failed with an unexpected error", at)
+            return Unavailable(f"{at} cannot be reached ({error!r})")
         self._cluster_id = welcome.cluster_id
         self._entries = [at, *(each for each in self._entries if each != at)]
         # A node of an earlier release does not say its address, and forwards nothing.
