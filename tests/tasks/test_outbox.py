@@ -10,9 +10,10 @@ from uuid import uuid4
 
 import psycopg
 import pytest
-from sqlalchemy import create_engine
+from sqlalchemy import create_engine, event
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
+from sqlalchemy.pool import AsyncAdaptedQueuePool
 from tests.tasks.world import in_world, kill, note
 from tests.transactions.working import eventually
 from tests.waiting import until
@@ -21,7 +22,7 @@ import quorate
 from quorate import AsyncClient, ConfigurationError, InvalidRequest
 from quorate.cli.main import run
 from quorate.tasks import create_outbox, create_outbox_async
-from quorate.tasks.outbox import relay, table
+from quorate.tasks.outbox import relay, sources, table
 from quorate.tasks.queue import TaskQueue
 
 ran: list[object] = []
@@ -145,6 +146,52 @@ def test_async_connections(driver: str, through: str, task, databases, tmp_path)
 
     asyncio.run(main())
     assert ran == ["committed"]
+
+
+@pytest.mark.parametrize("moment", ["do_connect", "checkout", "before_cursor_execute", "reset"])
+def test_a_stopping_worker_returns_its_connection_to_an_async_pool(
+    moment, task, tmp_path, monkeypatch
+) -> None:
+    monkeypatch.setattr(sources, "CLOSE_SECONDS", 60)
+
+    async def main() -> None:
+        url = f"sqlite+aiosqlite:///{tmp_path}/shop"
+        engine, discarded = create_async_engine(url, poolclass=AsyncAdaptedQueuePool), []
+        async with AsyncClient("memory:") as client:
+            client.tasks.add_outbox(engine)
+            working = asyncio.create_task(client.tasks.work(task.options.queue))
+
+            def stop(*_) -> None:
+                working.cancel()
+
+            event.listen(engine.sync_engine, moment, stop, once=True)
+            event.listen(engine.sync_engine, "invalidate", lambda *_: discarded.append(moment))
+            await asyncio.wait([working])
+            left = engine.pool.checkedout(), engine.pool.checkedin(), discarded
+        await engine.dispose()
+        assert left == (0, 1, [])
+
+    asyncio.run(main())
+
+
+def test_an_async_engine_that_hangs_does_not_hold_a_stopping_worker(task, monkeypatch) -> None:
+    monkeypatch.setattr(sources, "CLOSE_SECONDS", 0.01)
+
+    async def main() -> None:
+        answer = asyncio.get_running_loop().create_future()
+
+        async def connect() -> None:
+            working.cancel()
+            await answer
+
+        async with AsyncClient("memory:") as client:
+            engine = create_async_engine("sqlite+aiosqlite://", async_creator=connect)
+            client.tasks.add_outbox(engine)
+            working = asyncio.create_task(client.tasks.work(task.options.queue))
+            await asyncio.wait([working])
+            assert answer.cancelled()
+
+    asyncio.run(main())
 
 
 def test_the_clusters_own_databases(task) -> None:

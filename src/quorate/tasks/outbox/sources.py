@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from quorate.errors import ConfigurationError, InvalidRequest
 from quorate.runtime.concurrency.stopping import stopping_after
+from quorate.runtime.concurrency.tasks import shielded
 from quorate.sql.client.database import Database
 from quorate.store.credentials import without_password
 from quorate.store.port import Store
@@ -97,21 +98,40 @@ class BlockingSource:
 
 
 class _AsyncEngineSource:
-    """An async engine of SQLAlchemy."""
+    """An async engine of SQLAlchemy, whose pool belongs to the program.
+
+    A cancellation inside SQLAlchemy can lose a connection of that pool, or leave the driver's
+    thread running. So statements go on for `CLOSE_SECONDS` after their caller was cancelled.
+    """
 
     def __init__(self, engine: Any) -> None:
         self.name = _name_of(engine.url)
         self.dialect = dialect_of(engine)
         self._engine = engine
+        self._abandoned: set[asyncio.Task[Sequence[Any]]] = set()
 
     async def run(self, *statements: str) -> Sequence[Any]:
+        loop = asyncio.get_running_loop()
+        running = loop.create_task(self._run(statements), name="outbox-statements")
+        try:
+            return await shielded(running)
+        except asyncio.CancelledError:
+            self._abandoned.add(running)
+            running.add_done_callback(self._abandoned.discard)
+            loop.call_later(CLOSE_SECONDS, running.cancel)
+            raise
+
+    async def close(self) -> None:
+        """Wait until the statements of cancelled callers have returned their connections."""
+        if self._abandoned:
+            # The second half is for the driver, which may hang in its cancellation too.
+            await asyncio.wait(self._abandoned, timeout=2 * CLOSE_SECONDS)
+
+    async def _run(self, statements: Sequence[str]) -> Sequence[Any]:
         async with self._engine.connect() as connection:
             await connection.execution_options(isolation_level="AUTOCOMMIT")
             rows: Sequence[Any] = await connection.run_sync(_run_all, statements)
             return rows
-
-    async def close(self) -> None:
-        """The pool belongs to the program."""
 
 
 class _OwnSource:
