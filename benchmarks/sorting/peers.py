@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import psutil  # type: ignore[import-untyped]  # it ships no types
+from tests.sorting.local_ray import environment_of_ray
 
 from benchmarks.sorting.data import KEYS, MIB
 
@@ -170,6 +171,10 @@ def budget_of_polars(work: Work) -> Mapping[str, str]:
     return settings
 
 
+def local_ray(work: Work) -> Mapping[str, str]:
+    return environment_of_ray(work.scratch.parent)
+
+
 def columns(kind: str) -> dict[str, Peer]:
     """Return who sorts files of columns by a price, the highest first, then by a name."""
     options = [option for key in KEYS for option in ("--key", key)]
@@ -193,7 +198,7 @@ PEERS = {
         "Polars": Peer(script(POLARS_LINES), budget_of_polars),
         "numpy": Peer(script(NUMPY)),
         "Dask": Peer(script(DASK, DASK_LINES)),
-        "Ray Data": Peer(script(RAY, RAY_LINES)),
+        "Ray Data": Peer(script(RAY, RAY_LINES), local_ray),
         "Spark": Peer(script(SPARK, SPARK_LINES)),
         FLOOR_NAME: Peer(script(FLOOR)),
     },
@@ -201,7 +206,7 @@ PEERS = {
         **columns("parquet"),
         "pyarrow": Peer(script(PYARROW)),
         "Dask": Peer(script(DASK, DASK_COLUMNS)),
-        "Ray Data": Peer(script(RAY, RAY_COLUMNS)),
+        "Ray Data": Peer(script(RAY, RAY_COLUMNS), local_ray),
         "Spark": Peer(script(SPARK, SPARK_COLUMNS)),
         FLOOR_NAME: Peer(script(FLOOR)),
     },

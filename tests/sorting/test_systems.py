@@ -7,6 +7,7 @@ import os
 import shutil
 import signal
 import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -19,6 +20,7 @@ from quorate.sorting import Records, check_sorted, generate_records
 
 from . import engine_cases
 from .inline import left_beside
+from .local_ray import environment_of_ray
 
 pytestmark = [pytest.mark.heavy, pytest.mark.filterwarnings("default")]
 RECORDS = 1_000_000
@@ -35,12 +37,15 @@ def running_dask() -> Iterator[str]:
 
 @contextmanager
 def running_ray() -> Iterator[str]:
-    ray = pytest.importorskip("ray")
-    ray.init(num_cpus=2, include_dashboard=False, log_to_driver=False)
-    try:
-        yield "ray"
-    finally:
-        ray.shutdown()
+    with tempfile.TemporaryDirectory() as home, pytest.MonkeyPatch.context() as patched:
+        for name, value in environment_of_ray(Path(home)).items():
+            patched.setenv(name, value)
+        ray = pytest.importorskip("ray")
+        ray.init(num_cpus=2, include_dashboard=False, log_to_driver=False)
+        try:
+            yield "ray"
+        finally:
+            ray.shutdown()
 
 
 @contextmanager
@@ -52,10 +57,15 @@ def running_spark() -> Iterator[str]:
         patched.setenv("PYSPARK_PYTHON", sys.executable)
         patched.setenv("SPARK_LOCAL_IP", "127.0.0.1")
         session = sql.SparkSession.builder.master("local[2]").getOrCreate()
+        gateway = session.sparkContext._gateway
         try:
             yield "spark"
         finally:
             session.stop()
+            # PySpark keeps its JVM for the next session. It ends when its input is closed.
+            gateway.shutdown()
+            gateway.proc.communicate()
+            type(session.sparkContext)._gateway = None
 
 
 SYSTEMS = {"dask": running_dask, "ray": running_ray, "spark": running_spark}
