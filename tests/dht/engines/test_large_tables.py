@@ -7,6 +7,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from cassandra import ReadFailure
 from tests.dht.engines.places import need
 from tests.dht.engines.test_setup import name_in
 from tests.engines.cassandra_servers import CassandraServers
@@ -76,6 +77,25 @@ def test_too_many_tombstones_in_a_row_end_a_listing_and_a_scan(servers: Cassandr
         for call in (client.list_maps, client.map("users").count):
             with pytest.raises(Refused, match="tombstone_failure_threshold"):
                 call()
+
+
+def test_a_replica_that_does_not_know_the_table_yet_is_waited_for(
+    servers: CassandraServers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A real replica answers like this only for a moment after its restart.
+    message = "received 2 responses and 1 failures: INCOMPATIBLE_SCHEMA from /127.0.0.3:7000"
+    ended, failures = Session._ended, [ReadFailure(message)] * 10
+
+    def fail_at_first(session: Session, outcome: object, future: Any) -> None:
+        ended(session, failures.pop() if failures else outcome, future)
+
+    with Client("memory:", maps=f"{servers.new_keyspace()}?buckets=1", timeout=60) as client:
+        users = client.map("users")
+        users["ann"] = b"1"
+        assert list(users) == ["ann"]
+        monkeypatch.setattr(Session, "_ended", fail_at_first)
+        assert list(users) == ["ann"]
+    assert not failures
 
 
 @both_kinds

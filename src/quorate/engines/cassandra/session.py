@@ -7,6 +7,7 @@ off, and a call learns of each try that may have written.
 from __future__ import annotations
 
 import asyncio
+import re
 import threading
 import time
 from collections import deque
@@ -46,6 +47,8 @@ from quorate.runtime.concurrency.lasting_threads import LastingExecutor, in_thre
 
 AT_ONCE: Final = 512
 """How many requests a client has on their way. The driver blocks if it has too many."""
+TRANSIENT_FAILURES: Final = frozenset(("INCOMPATIBLE_SCHEMA", "NODE_DOWN"))
+"""Why a replica fails reads around its restart."""
 TRIES: Final = 3
 """A request gets this part of the timeout, so that a silent node leaves time for the others."""
 LONGEST_TRY_SECONDS: Final = 12.0
@@ -78,6 +81,17 @@ class _Routing(TokenAwarePolicy):
         if max(self.avoided.copy().values(), default=0) < now:
             self.avoided.clear()
         return iter(sorted(plan, key=lambda host: max(self.avoided.get(host, 0), now)))
+
+
+def _may_be_too_large(error: Exception) -> bool:
+    """Return whether the replicas may have failed a read for its size, so that waiting won't help.
+
+    In version 4 of the protocol, only the message has their reasons, and not on every server.
+    """
+    if not isinstance(error, cassandra.ReadFailure):
+        return False
+    reasons = set(re.findall(r"\b([A-Z_]+) from ", str(error)))
+    return not reasons or not reasons <= TRANSIENT_FAILURES
 
 
 def _causes_of(error: BaseException) -> list[Exception]:
@@ -254,7 +268,7 @@ class Session:
                 if not isinstance(error, Exception):
                     answered = True
                     return request.result()
-                failed_reads += isinstance(error, cassandra.ReadFailure)
+                failed_reads += _may_be_too_large(error)
                 if 0 < scan_tries <= failed_reads:
                     raise ReadTooLarge(
                         f"{self.url} aborted a scan, as it does above tombstone_failure_threshold: "
