@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from quorate.errors import ConfigurationError, InvalidRequest
 from quorate.runtime.concurrency.stopping import stopping_after
-from quorate.runtime.concurrency.tasks import shielded
+from quorate.runtime.concurrency.tasks import ended, shielded
 from quorate.sql.client.database import Database
 from quorate.store.credentials import without_password
 from quorate.store.port import Store
@@ -123,9 +123,10 @@ class _AsyncEngineSource:
 
     async def close(self) -> None:
         """Wait until the statements of cancelled callers have returned their connections."""
-        if self._abandoned:
-            # The second half is for the driver, which may hang in its cancellation too.
-            await asyncio.wait(self._abandoned, timeout=2 * CLOSE_SECONDS)
+        # The second half is for the driver, which may hang in its cancellation too.
+        async with stopping_after(2 * CLOSE_SECONDS):
+            for each in list(self._abandoned):
+                await ended(each)
 
     async def _run(self, statements: Sequence[str]) -> Sequence[Any]:
         async with self._engine.connect() as connection:
