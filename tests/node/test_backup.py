@@ -64,6 +64,9 @@ class Pipe(asyncio.Transport):
             self._paused = True
             self._connection.pause_writing()
 
+    def is_closing(self) -> bool:
+        return self.closed
+
     def close(self) -> None:
         self.abort()
 
