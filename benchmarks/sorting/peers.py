@@ -103,6 +103,7 @@ rows.write_parquet(target)
 SPARK = """
 import os
 from pyspark.sql import SparkSession, functions
+os.environ["SPARK_LOCAL_IP"] = "127.0.0.1"
 heap = int(memory) * 3 // 4 or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") >> 21
 session = (SparkSession.builder.master(f"local[{workers}]")
            .config("spark.driver.memory", f"{heap}m").config("spark.local.dir", scratch)
