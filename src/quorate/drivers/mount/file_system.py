@@ -442,6 +442,11 @@ class FileSystem:
         self, parent: Inode, name: str, new_parent: Inode, new_name: str, *, replace: bool
     ) -> None:
         """Give something another path. What is open goes on."""
+        if parent is new_parent and name == new_name:
+            # The kernel answers this itself, unless the name changed between its two lookups.
+            if not replace:
+                raise error(errno.EEXIST)
+            return
         source, target = _path_in(parent, name), _path_in(new_parent, new_name)
         moved: Found | None = None
         replaced: Found | None = None
