@@ -444,7 +444,7 @@ def test_the_job_restores_what_the_cron_job_saved_to_a_volume(pods: Pods) -> Non
     tls = pods.certify("app", "app", common_name="app")
     files = (tls.certificate, tls.key, tls.authority)
     back_up_lose_all_and_restore(pods, "backup-volume-values.yaml", *files)
-    assert len(list((pods.directory / "backups/quorate/backups").iterdir())) == 2
+    assert len(list((pods.directory / "backups/quorate/encrypted/backups").iterdir())) == 2
     on_disks = pods.directory.glob("quorate-0/files-*/**/*")
     assert sum(each.stat().st_size for each in on_disks) > 5_000_000
 
