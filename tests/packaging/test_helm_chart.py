@@ -444,7 +444,8 @@ def test_the_job_restores_what_the_cron_job_saved_to_a_volume(pods: Pods) -> Non
     tls = pods.certify("app", "app", common_name="app")
     files = (tls.certificate, tls.key, tls.authority)
     back_up_lose_all_and_restore(pods, "backup-volume-values.yaml", *files)
-    assert len(list((pods.directory / "backups/quorate/encrypted/backups").iterdir())) == 2
+    # Two of the lost cluster's three are kept, and the new cluster's backup deletes none of them.
+    assert len(list((pods.directory / "backups/quorate/encrypted/backups").iterdir())) == 2 + 1
     on_disks = pods.directory.glob("quorate-0/files-*/**/*")
     assert sum(each.stat().st_size for each in on_disks) > 5_000_000
 
