@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import subprocess
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
@@ -91,6 +92,19 @@ async def are_healthy(cluster: LocalCluster, *, healthy: bool) -> bool:
     return all(each is not None and each.healthy == healthy for each in statuses)
 
 
+async def until_recovered(cluster: LocalCluster) -> None:
+    try:
+        await until(lambda: are_healthy(cluster, healthy=True), seconds=30)
+    except TimeoutError as error:
+        for node in cluster.nodes:  # their disks are gone after the test
+            free = shutil.disk_usage(node.directory).free
+            error.add_note(f"{node.name} has {free} bytes free: {await node.status()}")
+            files = (each for each in node.directory.rglob("*") if each.is_file())
+            error.add_note(str({each.name: each.stat().st_size for each in files}))
+            error.add_note((node.directory / "log.jsonl").read_text()[-1500:])
+        raise
+
+
 @pytest.mark.parametrize("name", KINDS)
 def test_data_is_deleted_after_a_restart_on_full_disks(cluster: LocalCluster, name: str) -> None:
     kind = KINDS[name]
@@ -115,7 +129,7 @@ def test_data_is_deleted_after_a_restart_on_full_disks(cluster: LocalCluster, na
             node.start()
         async with AsyncClient(cluster.url, timeout=30) as client:
             await kind.delete(client)
-            await until(lambda: are_healthy(cluster, healthy=True), seconds=30)
+            await until_recovered(cluster)
 
             async def takes_writes() -> bool:
                 with suppress(DiskFull):
