@@ -42,7 +42,7 @@ from quorate.handover.copies import (
 from quorate.handover.revisions import can_reach, reach
 from quorate.handover.sealing import Successor, allow_writes, need_seal, seal, stop_writes
 from quorate.handover.takeover import become_owner
-from quorate.recipes.changes import read_range
+from quorate.recipes.changes import read_key, read_range
 from quorate.runtime.real.ports import RealRandomness
 from quorate.store import backup_keys
 from quorate.store.accounts import ROOT, Accounts, HasAccounts
@@ -279,7 +279,8 @@ class Migration:
         return progress
 
     async def _source_revision(self) -> int:
-        return (await read_page(self._source, FIRST)).revision
+        # Only one key: ZooKeeper can't read a range while it changes.
+        return (await read_key(self._source, PROGRESS))[1]
 
     async def _begin(self) -> Progress:
         """Take over from earlier runs. The last commit of a killed one may arrive only now."""

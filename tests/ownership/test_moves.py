@@ -23,6 +23,7 @@ from tests.transactions.working import all_ended, eventually, left_by_the_dead, 
 from tests.waiting import until
 
 from quorate import AsyncClient, Client, ConfigurationError, OutcomeUnknown, StoreSealed, migration
+from quorate.engines.zookeeper.tree import _Walk
 from quorate.files.client.migration import FileMigration
 from quorate.handover.sealing import stop_writes
 from quorate.ledger.ledger import Ledger
@@ -84,7 +85,8 @@ def test_a_handover_loses_no_write_and_stops_every_program(
                 client.kv.put(f"k/{number}", "")
                 written.append(f"k/{number}".encode())
 
-    with Client(any_store) as client, Client(any_store) as idle, ThreadPoolExecutor() as threads:
+    # The clients close first, which ends the programs if the handover has failed.
+    with ThreadPoolExecutor() as threads, Client(any_store) as client, Client(any_store) as idle:
         programs = [threads.submit(write), threads.submit(list, idle.kv.watch("unchanged"))]
         until(lambda: written)
         run("migrate", "--once", "--handover", any_store, new)
@@ -95,6 +97,29 @@ def test_a_handover_loses_no_write_and_stops_every_program(
         assert {each.key for each in client.kv.items(prefix="k/")} >= {*written}
     work_off(new)
     assert CHARGES[order] == 1
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("any_store", ["zookeeper"], indirect=True)
+def test_a_handover_from_zookeeper_needs_no_pause_between_writes(
+    run: Operator, any_store: str, new: str
+) -> None:
+    """A range can be read there only while it does not change, so the seal must come first."""
+    written, children = [], _Walk._children
+
+    def write_meanwhile(walk: _Walk, *arguments: object) -> object:
+        with suppress(StoreSealed):
+            threads.submit(client.kv.put, f"k/{len(written)}", "").result()
+            written.append(f"k/{len(written)}".encode())
+        return children(walk, *arguments)
+
+    queue_order(any_store)
+    with ThreadPoolExecutor() as threads, Client(any_store) as client:
+        client.kv.put("k/0", "")
+        with patch.object(_Walk, "_children", write_meanwhile):
+            run("migrate", "--once", "--handover", any_store, new)
+    with Client(new) as copy:
+        assert {each.key for each in copy.kv.items(prefix="k/")} == {b"k/0", *written}
 
 
 def test_a_handover_that_fails_unseals_its_source(
