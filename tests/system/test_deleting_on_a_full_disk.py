@@ -7,7 +7,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,6 +18,8 @@ from tests.system.workloads import until
 from quorate import AsyncClient, QuorateError
 from quorate.errors import DiskFull
 from quorate.local_cluster import LocalCluster
+from quorate.node.disk.reserve import RESERVE
+from quorate.runtime.real.lmdb_table import LmdbTable
 
 pytestmark = [
     pytest.mark.system,
@@ -140,3 +142,46 @@ def test_data_is_deleted_after_a_restart_on_full_disks(cluster: LocalCluster, na
             await until(takes_writes)
 
     asyncio.run(body())
+
+
+def test_old_segments_are_deleted_although_no_snapshot_fits(cluster: LocalCluster) -> None:
+    """The store's first few entries keep all later segments, which a map has filled."""
+
+    async def body() -> None:
+        async with AsyncClient(cluster.url, timeout=30) as client:
+            await client.kv.put("kept", "1")
+            for number in range(110):
+                await client.map("big").put(number, VALUE)
+        for node in cluster.nodes:
+            node.kill()
+            os.truncate(node.directory / RESERVE, 0)
+            small_disks.fill(node.directory)
+            node.start()
+        async with AsyncClient(cluster.url, timeout=30) as client:
+            for number in range(1, 110):
+                await client.map("big").delete(number)
+            await until_recovered(cluster)
+        for node in cluster.nodes:
+            node.kill()
+            node.start()
+        async with AsyncClient(cluster.url, timeout=30) as client:
+            assert await client.kv.get("kept")
+            assert await client.map("big").get(0) == VALUE
+
+    asyncio.run(body())
+
+
+def test_a_write_that_does_not_fit_into_a_table_takes_no_space(tmp_path: Path) -> None:
+    small_disks.mount(tmp_path, "size=4m")
+    try:
+        with closing(LmdbTable(f"{tmp_path}/table")) as table:
+            table.write([(b"before", VALUE)])
+            free = shutil.disk_usage(tmp_path).free
+            with pytest.raises(DiskFull):
+                table.write([(b"%d" % number, VALUE) for number in range(10)])
+            assert shutil.disk_usage(tmp_path).free == free
+            table.write([(b"later", VALUE)])
+        with closing(LmdbTable(f"{tmp_path}/table")) as table:
+            assert table.scan(b"", b"z", 20) == [(b"before", VALUE), (b"later", VALUE)]
+    finally:
+        small_disks.unmount(tmp_path)

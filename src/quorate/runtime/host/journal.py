@@ -47,6 +47,8 @@ PINNED_SEGMENTS_MAX: Final = 32
 """If a group's oldest needed entry keeps more segments than this, it is asked to free them."""
 PINNED_SEGMENTS_SHORT: Final = 4
 """The same while space is getting short. A busy group keeps fewer between its snapshots."""
+SPARE_SHARE: Final = 8
+"""On a full disk, a group may use an eighth of the log's room to append its entries again."""
 
 
 class Journal:
@@ -149,6 +151,15 @@ class Journal:
         return self._wal.room
 
     @property
+    def spare_room(self) -> int:
+        """How many bytes a group may append again on a full disk. Deletions need the rest.
+
+        It is 0 while another write could take the room first: entries that are appended again must
+        never wait for space, since the note of a snapshot can't go ahead of them.
+        """
+        return 0 if self._writing is not None else self._wal.room_for_data // SPARE_SHARE
+
+    @property
     def damage(self) -> str:
         """What a read or a scrub has found damaged in a segment that is still there, or ""."""
         return self._wal.damage
@@ -189,14 +200,16 @@ class Journal:
         """Delete unused segments, and ask the groups that keep more than a few to free them.
 
         Unlike `reclaim`, it may be repeated for months: a short log is left alone, and a group
-        writes at most half of what it frees, and of the disk's `free_bytes`.
+        writes at most half of what it frees, and of the disk's `free_bytes`. On a full disk, every
+        old segment counts.
         """
 
         def ask(pinning: Mapping[int, int] | None, error: BaseException | None) -> None:
             self._prepared(None, error)
             self.on_short = {g: each for g, each in self.on_short.items() if g in self.on_pinned}
+            allowed = 1 if self.is_short else PINNED_SEGMENTS_SHORT
             for group, segments in (pinning or {}).items():
-                if segments <= PINNED_SEGMENTS_SHORT or self.disk_full or self._closed:
+                if segments <= allowed or self.disk_full or self._closed:
                     continue
                 if group in self.on_short:
                     self.on_short[group](min(segments * self._wal.segment_bytes, free_bytes) // 2)

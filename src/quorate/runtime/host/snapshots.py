@@ -79,6 +79,8 @@ class GroupSnapshots:
         self._keeps_tail = True
         """Whether the next snapshot leaves some entries for slow followers."""
         self._taking = False
+        self._has_failed = False
+        """Whether it is `_taking` only for the pause after a snapshot that has failed."""
         self._was_restored = False
         """Whether segments and snapshots from before a received one may be left."""
         self._grown_bytes = 0
@@ -195,7 +197,13 @@ class GroupSnapshots:
                 self._begin_snapshot()
         elif self._grown_bytes > CATCH_UP_BYTES or log.evicted_index > log.base_index:
             self._begin_snapshot()
-        elif entries := log.between(log.first_index, log.last_index):
+        else:
+            self._append_again()
+
+    def _append_again(self) -> None:
+        """Move the entries, none of which is evicted, to the newest segment."""
+        log = self._group.raft.core.log
+        if entries := log.between(log.first_index, log.last_index):
             self._journal.append_again(self._group.log_number, entries)
         elif log.base_index:
             # After a restart, the log on disk may still have entries before the snapshot.
@@ -204,6 +212,8 @@ class GroupSnapshots:
     def _shorten_log(self, budget: int) -> None:
         """Free old segments, if that takes at most `budget` bytes on the disk."""
         core, applied = self._group.raft.core, self._group.applied_index
+        if self._has_failed:
+            self._append_if_room()
         # A follower that is receiving a snapshot would have to start again.
         if self._taking or sends_snapshot(core) or applied < core.log.evicted_index:
             return
@@ -213,6 +223,18 @@ class GroupSnapshots:
             self._begin_snapshot()
         elif self._journal.keeps_tail and self._grown_bytes <= min(budget, CATCH_UP_BYTES):
             self._free_segments()
+        else:
+            self._append_if_room()
+
+    def _append_if_room(self) -> None:
+        """On a full disk, free old segments without a snapshot, if the entries are few.
+
+        They go into space that the log already has, so this works with 0 bytes free.
+        """
+        log, room = self._group.raft.core.log, self._journal.spare_room
+        is_few = log.tail_of(log.last_index, room) <= log.first_index
+        if self._journal.is_short and room and is_few and log.evicted_index == log.base_index:
+            self._append_again()
 
     def _snapshot_cost(self) -> int:
         """Return about how many more bytes of the disk the next snapshot takes."""
@@ -290,10 +312,11 @@ class GroupSnapshots:
             await self.take()
         except (DiskFull, SnapshotDamaged) as error:
             self._log.error(f"can't take a snapshot, and will try again: {error}")
+            self._has_failed = True
             await asyncio.sleep(DISK_FULL_RETRY_SECONDS)
             return False
         finally:
-            self._taking = False
+            self._taking = self._has_failed = False
         self._was_restored = False
         return True
 

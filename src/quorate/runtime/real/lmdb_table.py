@@ -256,12 +256,24 @@ class LmdbTable(Table):
             except lmdb.MapFullError:
                 self._grow()
             except lmdb.Error as error:
-                raise self._explained(error) from error
+                explained = self._explained(error)
+                if isinstance(explained, DiskFull):
+                    self._drop_uncommitted_pages()
+                raise explained from error
             else:
                 break
         self._state = state
         self._count_run(state.writes, self._crashes)
         self._note_mapped(sum(len(key) + len(value or b"") for key, value in changes))
+
+    def _drop_uncommitted_pages(self) -> None:
+        """Cut off what a failed write has added to the file: it is all that the disk had left."""
+        path = Path(self._path, _DATA)
+        # LMDB begins no transaction if the page that commits has failed, and may be on the disk.
+        with suppress(OSError, lmdb.Error), self._environment.begin(write=True):
+            pages = self._pages()
+            if (size := pages["all"] * pages["psize"]) < path.stat().st_size:
+                os.truncate(path, size)
 
     def _note_mapped(self, size: int) -> None:
         """Count bytes that were written or verified. Only the thread that writes may call it."""

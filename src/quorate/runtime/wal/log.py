@@ -139,6 +139,18 @@ class Wal:
         return self._current.room + (0 if following is None else following.size)
 
     @property
+    def room_for_data(self) -> int:
+        """How much of that room is open to entries of kind NORMAL while the disk is full."""
+        if self._spares.has_reserve:
+            return self.room
+        return max(0, self._current.room - self._essential_bytes) if self.spends_reserve else 0
+
+    @property
+    def _essential_bytes(self) -> int:
+        """How much of the reserve is only for batches without user data."""
+        return self._current.size // 4
+
+    @property
     def group_count(self) -> int:
         """How many groups have ever written to the log."""
         return len(self._marks.groups)
@@ -380,7 +392,7 @@ class Wal:
 
     def _may_spend(self, writes: Sequence[GroupWrite], left: int) -> bool:
         """Return whether a batch may use the reserve, of which it would leave so many bytes."""
-        is_spare = self.spends_reserve and left >= self._current.size // 4
+        is_spare = self.spends_reserve and left >= self._essential_bytes
         return is_spare or batches.is_essential(writes)
 
     def _prepare(self, step: Callable[[], Result]) -> Result:
