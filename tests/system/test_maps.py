@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from tests.system.workloads import new_seats
+from tests.system.workloads import new_seats, until
 
 from quorate import AsyncClient, MapConsistency, OutcomeUnknown, Unavailable
 from quorate.dht.client.maps import Map
@@ -117,6 +117,9 @@ def test_no_write_is_lost_while_five_nodes_die_are_replaced_and_drained(tmp_path
     cluster.start()
     (newcomer,) = new_seats(tmp_path, 1)
 
+    async def all_know_the_leader() -> bool:
+        return all(each is not None and each.leader for each in await cluster.statuses())
+
     async def body() -> None:
         await cluster.ready()
         store = ClusterStore([node.address for node in cluster.nodes], timeout=30)
@@ -130,6 +133,8 @@ def test_no_write_is_lost_while_five_nodes_die_are_replaced_and_drained(tmp_path
             for node in cluster.nodes[:2]:
                 node.start()
             await load.go_on()
+            # The load goes on without those two, but a third death would cost the majority.
+            await until(all_know_the_leader)
 
             gone = cluster.nodes[4]
             gone.kill()
