@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+import httpx
 import pytest
 import trustme
 from msgspec.structs import replace
@@ -53,6 +54,13 @@ def wait_until(condition: Callable[[], object]) -> None:
 def logged(node: LocalNode, *words: str) -> list[str]:
     lines = (node.directory / LOG).read_text().splitlines()
     return [line for line in lines if all(word in line for word in words)]
+
+
+def is_connected(node: LocalNode, peer: LocalNode) -> bool:
+    with suppress(httpx.TransportError):
+        metrics = httpx.get(f"http://{node.http}/metrics", trust_env=False).text
+        return f'quorate_peer_connected{{peer="{peer.name}"}} 1' in metrics
+    return False
 
 
 def options_of(tls: TlsConfig) -> tuple[str, ...]:
@@ -330,6 +338,12 @@ def test_a_client_outlasts_a_new_ca_but_a_revoked_node_is_cut_off(site: Site) ->
             await asyncio.to_thread(wait_until, lambda: logged(first, "no longer trusted"))
             await site.write_on_all(client)
 
+            # Links with the old certificates may still be open, or just be reconnecting. The
+            # revocation needs open ones with the new certificates, in both directions.
+            third.kill()
+            site.start(third)
+            for ends in ((third, first), (first, third)):
+                await asyncio.to_thread(wait_until, partial(is_connected, *ends))
             site.authority.revoke(third.name)
             incoming = ("login ended", third.name, "is revoked")
             outgoing = ("closed the connection to", third.address, "is revoked")
