@@ -326,6 +326,11 @@ def test_a_client_outlasts_a_new_ca_but_a_revoked_node_is_cut_off(site: Site) ->
     for node in site.nodes:
         site.start(node)
 
+    def has_lost_an_old_link() -> bool:
+        """Both ends check a link of the first node, and only the quicker one logs its end."""
+        by_others = (logged(node, f"of {first.name} ", REASONS["CA"]) for node in site.nodes[1:])
+        return bool(logged(first, REASONS["CA"])) or any(by_others)
+
     async def body() -> None:
         tls = site.tls("root", NODE_MARK)
         async with quorate.AsyncClient(site.cluster.url, tls=tls, timeout=PATIENCE) as client:
@@ -335,7 +340,7 @@ def test_a_client_outlasts_a_new_ca_but_a_revoked_node_is_cut_off(site: Site) ->
             await site.write_on_all(client)
             assert not logged(first, "login ended")
             site.authority.retire()
-            await asyncio.to_thread(wait_until, lambda: logged(first, "no longer trusted"))
+            await asyncio.to_thread(wait_until, has_lost_an_old_link)
             await site.write_on_all(client)
 
             # Links with the old certificates may still be open, or just be reconnecting. The
