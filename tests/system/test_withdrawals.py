@@ -68,6 +68,17 @@ def options_of(tls: TlsConfig) -> tuple[str, ...]:
     return tuple(f"--tls-{name}={value}" for name, value in given if value)
 
 
+def connect_to(address: str, context: ssl.SSLContext, *, says_hello: bool) -> ssl.SSLSocket:
+    plain = socket.create_connection(split_address(address), PATIENCE)
+    # With TLS 1.2 the node has checked the certificate when this returns.
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    connection = context.wrap_socket(plain, server_hostname=HOST)
+    if says_hello:
+        hello = Hello(PROTOCOL_VERSION, Role.CLIENT, 0, 0)
+        connection.sendall(MAGIC + encode_frame(encode_hello(hello)))
+    return connection
+
+
 class Server:
     """One node that serves all ports with mutual TLS."""
 
@@ -83,14 +94,7 @@ class Server:
 
     def connect(self, port: str, context: ssl.SSLContext) -> ssl.SSLSocket:
         with self._only_the_worker() if port == "etcd worker" else ExitStack():
-            plain = socket.create_connection(split_address(self.addresses[name_of(port)]), PATIENCE)
-            # With TLS 1.2 the node has checked the certificate when this returns.
-            context.maximum_version = ssl.TLSVersion.TLSv1_2
-            connection = context.wrap_socket(plain, server_hostname=HOST)
-        if port == "listen":
-            hello = Hello(PROTOCOL_VERSION, Role.CLIENT, 0, 0)
-            connection.sendall(MAGIC + encode_frame(encode_hello(hello)))
-        return connection
+            return connect_to(self.addresses[name_of(port)], context, says_hello=port == "listen")
 
     @contextmanager
     def _only_the_worker(self) -> Iterator[None]:
@@ -326,21 +330,18 @@ def test_a_client_outlasts_a_new_ca_but_a_revoked_node_is_cut_off(site: Site) ->
     for node in site.nodes:
         site.start(node)
 
-    def has_lost_an_old_link() -> bool:
-        """Both ends check a link of the first node, and only the quicker one logs its end."""
-        by_others = (logged(node, f"of {first.name} ", REASONS["CA"]) for node in site.nodes[1:])
-        return bool(logged(first, REASONS["CA"])) or any(by_others)
-
     async def body() -> None:
         tls = site.tls("root", NODE_MARK)
         async with quorate.AsyncClient(site.cluster.url, tls=tls, timeout=PATIENCE) as client:
             await site.write_on_all(client)
+            # Other nodes may close their links before the first does. This one checks nothing.
+            stack.enter_context(connect_to(first.address, tls.client_context(), says_hello=True))
             site.authority.rotate()
             site.authority.renew([], days=1)
             await site.write_on_all(client)
             assert not logged(first, "login ended")
             site.authority.retire()
-            await asyncio.to_thread(wait_until, has_lost_an_old_link)
+            await asyncio.to_thread(wait_until, lambda: logged(first, "no longer trusted"))
             await site.write_on_all(client)
 
             # Links with the old certificates may still be open, or just be reconnecting. The
@@ -356,7 +357,8 @@ def test_a_client_outlasts_a_new_ca_but_a_revoked_node_is_cut_off(site: Site) ->
                 await asyncio.to_thread(wait_until, partial(logged, first, *words))
             await client.kv.put("without", "the third")
 
-    asyncio.run(body())
+    with ExitStack() as stack:
+        asyncio.run(body())
 
 
 def test_a_node_without_the_mark_that_it_asks_for_does_not_start(site: Site) -> None:
