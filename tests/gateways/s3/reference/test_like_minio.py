@@ -17,9 +17,9 @@ from tests.seeds import seeds_of_run
 pytestmark = pytest.mark.system
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def run(shared_servers):
-    """Give a function that runs the example of a seed."""
+    """Give a function that runs the example of a seed. Its buckets stay until the test ends."""
     minio = shared_servers.minio()
     with serving(secret=SECRET) as ours:
         yield partial(run_example, (ours.address, minio), lambda e: ours.run(ours.files.remove(e)))
