@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager
+from statistics import median
 
 import psycopg
 import pytest
@@ -68,17 +69,19 @@ def test_after_many_jobs_a_call_needs_no_more_buffers(postgresql_url: str) -> No
         pages = (ReadPage(Range(b"jobs/elements/", b"jobs/elements0", 8)), Range(b"jobs/", b"k"))
         commands = encode([RenewLease(lease), Put(b"k", b"", lease)]).decode()
         write = f"write_batch({{era}}, 0, 0, '{{{{}}}}', 0, {{session}}, {{number}}, '{commands}')"
-        costs = []
+        calls, costs = (read_of(*pages), write), []
         with open_snapshot(postgresql_url):
-            for jobs in (50, 700):
-                for number in range(jobs):
-                    queue.put("job", priority=number % 2)
-                    client.kv.keep_alive(lease)
-                    with queue.take():
-                        pass
-                calls = (read_of(*pages), write)
-                costs.append([buffers_of(postgresql_url, each) for each in calls])
-    (read_before, write_before), (read, written) = costs
+            for number in range(1, 1001):
+                queue.put("job", priority=number % 2)
+                client.kv.keep_alive(lease)
+                with queue.take():
+                    pass
+                if number % 25 == 0:
+                    costs.append([buffers_of(postgresql_url, each) for each in calls])
+    # The server picks at random which writes let later calls skip the old rows, so the cost of a
+    # single call varies. These medians are 725 jobs apart.
+    read_before, write_before = map(median, zip(*costs[:11], strict=True))
+    read, written = map(median, zip(*costs[-11:], strict=True))
     assert read < read_before + 30, costs
     assert written < write_before + 30, costs
 
