@@ -70,6 +70,9 @@ def test_after_many_jobs_a_call_needs_no_more_buffers(postgresql_url: str) -> No
         commands = encode([RenewLease(lease), Put(b"k", b"", lease)]).decode()
         write = f"write_batch({{era}}, 0, 0, '{{{{}}}}', 0, {{session}}, {{number}}, '{commands}')"
         calls, costs = (read_of(*pages), write), []
+        # Under the snapshot a vacuum removes nothing, but all reads after it need 10 more buffers.
+        for table in ("keys", "empty_ranges"):
+            sql(postgresql_url, f"ALTER TABLE {table} SET (autovacuum_enabled = false)")
         with open_snapshot(postgresql_url):
             for number in range(1, 1001):
                 queue.put("job", priority=number % 2)
