@@ -75,9 +75,10 @@ def test_another_client_keeps_its_lock(url: str, how: str, count: int, ttl: floa
         else:
             await client.kv.revoke(lease)
         assert await client.kv.get("doomed/999") is None
-        await following(watch, 1)
+        # On PostgreSQL, the event comes only when the last row is gone, which takes a while.
         while url.startswith("postgresql") and await asyncio.to_thread(sql, url, "TABLE deletions"):
             await client.kv.get("doomed/1")
+        await following(watch, 1)
         assert not (await client.store.range(Range(b"doomed/", b"doomed0"))).count
         await client.kv.compact(await client.kv.put("after", ""))
 
