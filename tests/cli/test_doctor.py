@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import os
 import signal
 import socket
@@ -22,6 +23,7 @@ from tests.system.small_disks import fill, mount, mountable, unmount
 from tests.waiting import until
 
 import quorate
+from quorate.doctor import disk
 from quorate.doctor.examination import examine_cluster
 from quorate.local_cluster import LocalCluster, free_ports
 from quorate.node import Node, NodeConfig
@@ -47,6 +49,12 @@ def problems(capsys: Capture, *options: str) -> list[str]:
 def warnings(capsys: Capture, *options: str) -> list[str]:
     findings = json.loads(here(capsys, "doctor", "--json", *options).out)["findings"]
     return [each["meaning"] for each in findings if each["state"] == "warning"]
+
+
+@pytest.fixture(autouse=True)
+def any_sync_is_fast_enough(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Other tests keep the disk busy, which the doctor would rightly report."""
+    monkeypatch.setattr(disk, "SLOW_SECONDS", math.inf)
 
 
 @pytest.fixture
@@ -114,6 +122,17 @@ def test_a_file_where_the_directory_should_be_is_found(
 ) -> None:
     (tmp_path / "data").touch()
     assert problems(capsys, *node) == [f"{tmp_path}/data is not a directory"]
+
+
+def test_a_slow_disk_is_a_warning_and_a_very_slow_one_a_problem(
+    capsys: Capture, node: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(disk, "SLOW_SECONDS", 0)
+    monkeypatch.setattr(disk, "TOO_SLOW_SECONDS", math.inf)
+    assert any("every write waits for one" in each for each in warnings(capsys, *node))
+    monkeypatch.setattr(disk, "TOO_SLOW_SECONDS", 0)
+    (found,) = problems(capsys, *node)
+    assert "will keep losing its leader" in found
 
 
 @pytest.fixture
