@@ -289,6 +289,8 @@ class Portal:
                 self._left[call] = None
                 self._interrupted_at = time.monotonic()
                 self.post(partial(self._settle, call))
+            else:
+                call.forget_error()
             raise
 
     def finish(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
@@ -306,6 +308,8 @@ class Portal:
                 self.finish_later(function)
             elif error is not call.error:
                 self._leave(call)
+            else:
+                call.forget_error()
             raise
 
     def finish_later(self, function: Cleanup) -> None:
@@ -472,7 +476,7 @@ class _Call(Generic[Result]):
     """A function that runs on the loop, while another thread waits for the result.
 
     It begins when those of the `left` calls are settled that are of the same thread, or after
-    `patience` seconds. Except for `wait` and `fail`, its methods run on the loop.
+    `patience` seconds. Except for `wait`, `forget_error` and `fail`, its methods run on the loop.
     """
 
     def __init__(
@@ -503,6 +507,7 @@ class _Call(Generic[Result]):
         self._has_begun = False
         self._task: asyncio.Task[None] | None = None
         self._results: list[Result] = []
+        self._failures: list[Exception] = []
 
     def wait(self) -> Result:
         """Wait for the end, and return the result. Raises the error of the function."""
@@ -511,6 +516,11 @@ class _Call(Generic[Result]):
         if self.error is None:
             return cast("Result", result)
         raise self.error
+
+    def forget_error(self) -> None:
+        """Break the reference cycle of the raised error, which would keep a dropped lock held."""
+        self.error = None
+        self._outcomes.clear()
 
     def begin(self, settle: Callable[[_Call[Any]], asyncio.Task[None]]) -> None:
         """Start the function, unless it has been started or abandoned."""
@@ -531,6 +541,8 @@ class _Call(Generic[Result]):
             self._results.append(await self._function())
         except (KeyboardInterrupt, SystemExit) as error:  # a task would also throw them at the loop
             self._end(None, error)
+        except Exception as error:  # noqa: BLE001  the task would keep it in a reference cycle
+            self._failures.append(error)
 
     def abandon(self) -> None:
         """Cancel the function, or undo what it did, unless it goes on: nobody waits for it."""
@@ -559,6 +571,8 @@ class _Call(Generic[Result]):
             self.fail(Unavailable(CLOSED_MEANWHILE))
         elif error is not None:
             self._end(None, error)
+        elif self._failures:
+            self._end(None, self._failures.pop())
         elif self._results:
             self._end(self._results[0], None)
 

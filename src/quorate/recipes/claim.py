@@ -35,7 +35,14 @@ from quorate.recipes.body_canceller import BodyCanceller
 from quorate.recipes.callers import Caller, asking_task, calling_task, knows_callers
 from quorate.recipes.changes import deadline, in_time
 from quorate.recipes.context import ClaimContext
-from quorate.recipes.held_lock import HeldLock, Tenure, Ticket, created_at, tenure_of
+from quorate.recipes.held_lock import (
+    HeldLock,
+    Tenure,
+    Ticket,
+    created_at,
+    drop_traceback,
+    tenure_of,
+)
 from quorate.recipes.holders import Block, Holders
 from quorate.recipes.leases import Hold, SharedLease
 from quorate.runtime.interpreter.with_blocks import WithBlock, begin_block, own_exit
@@ -399,7 +406,8 @@ class Claim(abc.ABC):
             token = place.token
             if not self._is_enough(place):
                 await self._in_time(self._reach(key, place), until)
-        except LeaseNotFound:
+        except LeaseNotFound as error:
+            drop_traceback(error)
             self._creations.pop(key, None)
             lease.lost.set()
         except LockLost:
@@ -455,10 +463,11 @@ class Claim(abc.ABC):
         while True:
             try:
                 queued = await attempt(put)
-            except OutcomeUnknown:
+            except OutcomeUnknown as error:
                 # Only this client creates this key, so the next attempt finds it if it exists.
                 if not lease.proven:
                     raise
+                drop_traceback(error)
                 continue
             if queued is not None:
                 return queued

@@ -273,6 +273,15 @@ class Tenure:
             self._loop.call_soon_threadsafe(begin)
 
 
+def drop_traceback(error: BaseException) -> None:
+    """Keep an error that a lock has handled from referring to the lock object, and so its holds.
+
+    An error that came through a future is in a reference cycle. A dropped hold would be renewed
+    until the next garbage collection, which an idle program never runs.
+    """
+    error.__traceback__ = None
+
+
 def tenure_of(held: HeldLock) -> Tenure:
     """Return the tenure of a hold that a lock has granted."""
     tenure = held._tenure  # noqa: SLF001  hidden from programs, not from the locks

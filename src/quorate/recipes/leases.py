@@ -19,7 +19,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
-from weakref import WeakValueDictionary
+from weakref import WeakValueDictionary, ref
 
 from quorate.errors import CLIENT_CLOSED, LeaseNotFound, QuorateError, Unavailable
 from quorate.platforms import forks
@@ -406,31 +406,36 @@ class LeaseKeeper:
         Only those are looked at that existed `before`, since most are short. Return those that
         exist now, in the order in which to look at them.
         """
-        holds = [lease.holds[key] for key in before if key in lease.holds]
+        # Only keys: the traceback of a failed read would keep a dropped hold alive.
+        keys = [key for key in before if key in lease.holds]
         try:
             # Not longer, or the next renewal would be late.
             async with asyncio.timeout(lease.ttl * MARGIN):
-                if len(holds) > CHECKED_KEYS_MAX:
-                    await self._put_missing_first(lease, holds)
-                await asyncio.gather(*map(self._look_at, holds[:CHECKED_KEYS_MAX]))
+                if len(keys) > CHECKED_KEYS_MAX:
+                    await self._put_missing_first(lease, keys)
+                await asyncio.gather(*map(partial(self._look_at, lease), keys[:CHECKED_KEYS_MAX]))
         except TimeoutError:
             logger.info(
                 "checking this client's locks timed out; the check continues after the next lease "
                 "renewal"
             )
-        following = (*(hold.key for hold in holds[CHECKED_KEYS_MAX:]), *lease.holds)
-        return dict.fromkeys(following)
+        return dict.fromkeys((*keys[CHECKED_KEYS_MAX:], *lease.holds))
 
-    async def _put_missing_first(self, lease: SharedLease, holds: list[Hold]) -> None:
+    async def _put_missing_first(self, lease: SharedLease, keys: list[bytes]) -> None:
         with suppress(QuorateError):
             present = set((await self._store.time_to_live(lease.id)).keys)
-            holds.sort(key=lambda hold: hold.key in present)
+            keys.sort(key=lambda key: key in present)
 
-    async def _look_at(self, hold: Hold) -> None:
+    async def _look_at(self, lease: SharedLease, key: bytes) -> None:
         """Note that a hold is lost if somebody deleted its key."""
+        if (hold := lease.holds.get(key)) is None:
+            return
+        # The answer says nothing about a later hold with the same key.
+        checked, token = ref(hold), hold.token
+        del hold
         try:
-            found = await self._store.get(hold.key)
+            found = await self._store.get(key)
         except QuorateError:
             return
-        if found is None or found.create_revision != hold.token:
+        if (found is None or found.create_revision != token) and (hold := checked()) is not None:
             hold.end(deleted=True)

@@ -29,7 +29,7 @@ from quorate.recipes.claim import (
     Place,
 )
 from quorate.recipes.context import ClaimContext
-from quorate.recipes.held_lock import HeldLock, Ticket
+from quorate.recipes.held_lock import HeldLock, Ticket, drop_traceback
 from quorate.recipes.holders import Block, Holds, ReentrantHolders
 from quorate.recipes.leases import SharedLease
 from quorate.store.arguments import checked
@@ -92,6 +92,7 @@ class Lock(Claim):
                 if any(event.kind for event in batch.events):
                     return batch.revision
         except Compacted as error:
+            drop_traceback(error)
             # The needed history was compacted meanwhile: read the queue again.
             return error.compact_revision
         finally:
@@ -163,7 +164,8 @@ class SharedClaim(Claim):
                 place = Place(place.token, tuple(before), batch.revision)
                 if self._is_enough(place):
                     return place
-        except Compacted:
+        except Compacted as error:
+            drop_traceback(error)
             return self._place(key, *await self._read_queue(self._content))
         finally:
             await watch.close()
