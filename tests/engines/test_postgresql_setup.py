@@ -230,8 +230,8 @@ def test_the_functions_change_only_with_an_upgrade() -> None:
     files = sorted(Path(schema.__file__).parent.glob("sql/*.sql"))
     words = " ".join(re.sub(r"--.*", "", each.read_text()) for each in files).split()
     assert (schema.UPGRADES, sha256("".join(words).encode()).hexdigest()[:16]) == (
-        2,
-        "c536ad7ff2c6b917",
+        3,
+        "1042e44e1465dfe9",
     )
 
 

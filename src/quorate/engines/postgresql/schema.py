@@ -21,10 +21,10 @@ from quorate.errors import ConfigurationError, DiskFull, PermissionDenied
 
 FORMAT: Final = 1
 """The version of the requests and answers. Clients refuse a schema that has another."""
-UPGRADES: Final = 2
+UPGRADES: Final = 3
 """The number of files `upgrade_*.sql`. Add one, even an empty one, with any change in `sql/`."""
 OLDEST_SERVER: Final = 14
-FUNCTIONS: Final = ("encoding", "deletions", "reads", "writes", "upkeep", "batches")
+FUNCTIONS: Final = ("encoding", "deletions", "reads", "writes", "counts", "upkeep", "batches")
 NO_PRIVILEGE: Final = "42501"
 READ_ONLY: Final = "25006"
 TABLE_IN_USE: Final = "55P03"

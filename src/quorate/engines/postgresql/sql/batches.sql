@@ -85,7 +85,7 @@ BEGIN
     FOR place IN 0 .. jsonb_array_length(commands) - 1 LOOP
         command := commands -> place;
         IF command -> 0 < '30' THEN
-            steps := CASE command -> 0 WHEN '15' THEN choose_steps(command) ELSE ARRAY[command] END;
+            steps := steps_of(command);
             answer := refuse_steps(steps, s, failover_wait_ms);
             IF answer IS NULL THEN
                 done := run_steps(steps, s.revision);
@@ -147,6 +147,18 @@ CREATE OR REPLACE FUNCTION begin_session(s state) RETURNS bigint LANGUAGE sql AS
     RETURNING id
 $$;
 
+-- Whether a batch has yet to run. A client sends it again if the count of a range takes long. That
+-- copy waits here for the first one, instead of counting from the start.
+CREATE OR REPLACE FUNCTION is_new_batch(session_id bigint, number bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM pg_advisory_xact_lock(id) FROM sessions WHERE id = session_id
+    ORDER BY generation DESC LIMIT 1;
+    RETURN FOUND AND number > (
+        SELECT batch FROM sessions WHERE id = session_id ORDER BY generation DESC LIMIT 1
+    );
+END $$;
+
 -- Runs a batch of commands once, however often it is sent: a client has one batch on its way at a
 -- time, and numbers them. Without commands it only does the upkeep.
 --
@@ -168,11 +180,20 @@ DECLARE
     status text := 'done';
     -- Renewals need no disk, since all leases begin anew after a crash.
     is_durable boolean := void_callers <> '{}' OR parsed @? 'strict $[*][0] ? (@ != 70)';
+    deletes_ranges boolean := has_delete_range(parsed);
 BEGIN
+    IF deletes_ranges THEN
+        IF is_new_batch(session_id, number) THEN
+            parsed := count_ahead(parsed);
+        END IF;
+    END IF;
     -- Waiters get an advisory lock in turn. Each statement after it sees the last holder's commit.
     PERFORM pg_advisory_xact_lock(1903521650, 'head'::regclass::oid::integer);
     SELECT * INTO STRICT before FROM state;
     s := keep_up(before, era, seen);
+    IF deletes_ranges THEN
+        PERFORM forget_outdated_counts(s);
+    END IF;
     IF era <> s.era OR seen > s.revision THEN
         status := NULL;
     ELSIF void_callers <> '{}' THEN

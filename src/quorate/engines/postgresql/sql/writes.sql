@@ -73,13 +73,18 @@ CREATE OR REPLACE FUNCTION delete_range(low bytea, high bytea, rev bigint, pos b
 RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     room bigint := greatest(slice_rows() - pos, 16);
-    doomed tid[] := first_rows(low, high, NULL, room + 1);
-    deleted bigint;
+    deleted bigint := corrected_count(low, high);
+    doomed tid[];
 BEGIN
-    IF cardinality(doomed) <= room THEN
-        RETURN move_rows(doomed, rev, pos);
+    IF deleted = 0 THEN
+        RETURN 0;
+    ELSIF deleted IS NULL OR deleted <= room THEN
+        doomed := first_rows(low, high, NULL, room + 1);
+        IF cardinality(doomed) <= room THEN
+            RETURN move_rows(doomed, rev, pos);
+        END IF;
+        SELECT count(*) INTO deleted FROM keys_in(low, high);
     END IF;
-    SELECT count(*) INTO deleted FROM keys_in(low, high);
     INSERT INTO deletions VALUES (rev, pos, pos, low, high, NULL);
     RETURN deleted;
 END $$;
@@ -183,6 +188,10 @@ BEGIN
     END LOOP;
     RETURN array_append(steps, CASE WHEN succeeded THEN '[1,true]' ELSE '[1,false]' END::jsonb);
 END $$;
+
+CREATE OR REPLACE FUNCTION steps_of(command jsonb) RETURNS jsonb[] LANGUAGE sql STABLE AS $$
+    SELECT CASE command -> 0 WHEN '15' THEN choose_steps(command) ELSE ARRAY[command] END
+$$;
 
 -- Returns the digest of the lock, election or queue that a key with a lease belongs to, or NULL.
 -- The keys of the first two have their lease after the last slash.

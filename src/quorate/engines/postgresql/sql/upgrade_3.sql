@@ -1,0 +1,1 @@
+-- Only functions changed: large ranges are counted before the lock is taken (see counts.sql).
