@@ -332,3 +332,55 @@ def test_a_check_of_a_small_database_does_not_wait_long_for_copies_that_never_vo
                 await database.check()
 
     Cluster().run(test)
+
+
+def slow_down_digests(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
+    """Let each copy take as long for its digests as a large one does."""
+    computed = comparison.Comparison._computed
+
+    def later(*arguments: Any) -> None:
+        asyncio.get_running_loop().call_later(seconds, computed, *arguments)
+
+    monkeypatch.setattr(comparison.Comparison, "_computed", later)
+
+
+@pytest.mark.parametrize("paused_at", [0, 10, 29])
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_long_check_waits_for_nodes_that_pause(
+    monkeypatch: pytest.MonkeyPatch, count: int, paused_at: int
+) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=20) as client:
+            database = await stock(client)
+            leader = (await database.about()).leader
+            followers = [each for each in cluster.nodes if each.address != leader]
+            slow_down_digests(monkeypatch, 30)
+            check = asyncio.ensure_future(database.check())
+            await asyncio.sleep(paused_at)
+            cluster.freeze(*followers[:count], seconds=8)
+            assert [each.finding for each in await check] == [""] * 3
+
+    Cluster().run(test)
+
+
+@pytest.mark.parametrize("fault", ["kill", "freeze"])
+@pytest.mark.parametrize(("digest_seconds", "limit"), [(0, 9), (30, 45)])
+def test_a_check_names_a_node_that_stays_away(
+    monkeypatch: pytest.MonkeyPatch, digest_seconds: int, limit: int, fault: str
+) -> None:
+    """A node that was gone before costs no timeout, since a command may check many databases."""
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client(timeout=10) as client:
+            database = await stock(client)
+            leader = (await database.about()).leader
+            gone = next(each for each in cluster.nodes if each.address != leader)
+            slow_down_digests(monkeypatch, digest_seconds)
+            stop = gone.kill if fault == "kill" else partial(cluster.freeze, gone)
+            asyncio.get_running_loop().call_later(digest_seconds - 1, stop)
+            with within(limit):
+                findings = {each.node: each.finding for each in await database.check()}
+            assert findings.pop(gone.address) == "not compared: the node does not answer"
+            assert list(findings.values()) == ["", ""]
+
+    Cluster().run(test)

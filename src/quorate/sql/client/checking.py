@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
+from math import inf
 from typing import Final
 
 from quorate.errors import InvalidRequest, OutcomeUnknown, Unavailable
@@ -58,15 +59,25 @@ async def check_copies(router: SqlRouter, name: str) -> list[CopyCheck]:
 async def _results(
     router: SqlRouter, name: str, nodes: tuple[str, ...], index: int
 ) -> dict[str, CopyChecked | None]:
-    """Ask until all nodes have a result, or none is left that could give the result."""
+    """Ask until all nodes have a result, or none is left that could give the result.
+
+    A large copy takes minutes, and its node may miss some questions meanwhile. So a silent node
+    is asked again while others are at work. If it was at work itself, it has the client's timeout.
+    """
+    now = asyncio.get_running_loop().time
     answers: dict[str, CopyChecked | None] = {}
+    awaited_until: dict[str, float] = {}
     pauses, open_nodes = backoffs(*PAUSE_SECONDS), list(nodes)
     leaderless = 0.0
     while open_nodes and leaderless < router.timeout:
         await asyncio.sleep(pause := next(pauses))
         for node in open_nodes:
             answers[node] = await _ask(router, name, node, index)
-        open_nodes = [n for n, e in answers.items() if e and e.state is CheckState.RUNNING]
+            if answers[node] is not None:
+                awaited_until[node] = now() + router.timeout
+        running = [n for n, e in answers.items() if e and e.state is CheckState.RUNNING]
+        silent = [n for n, e in answers.items() if e is None]
+        open_nodes = running + [n for n in silent if running or now() < awaited_until.get(n, -inf)]
         known = [each for each in answers.values() if each is not None]
         is_led = any(each.state is CheckState.EQUAL for each in known) or any(
             each.leads and each.state is CheckState.RUNNING for each in known
