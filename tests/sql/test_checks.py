@@ -384,3 +384,55 @@ def test_a_check_names_a_node_that_stays_away(
             assert list(findings.values()) == ["", ""]
 
     Cluster().run(test)
+
+
+def count_calls(monkeypatch: pytest.MonkeyPatch, name: str) -> list[object]:
+    """Return a list that grows with each call of a function by a comparison."""
+    function, calls = getattr(comparison, name), []
+    monkeypatch.setattr(comparison, name, lambda one: calls.append(one) or function(one))
+    return calls
+
+
+def test_a_comparison_that_is_due_during_a_long_transaction_runs_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database = await stock(client)
+            pins = count_calls(monkeypatch, "pin")
+            async with database.transaction() as transaction:
+                await transaction.execute("DELETE FROM stock")
+                monkeypatch.setattr(comparison, "is_due", lambda *_: not pins)
+                for _ in range(30):
+                    await transaction.execute("DELETE FROM stock")
+                    await asyncio.sleep(1)
+            await asyncio.sleep(10)
+            assert len(pins) == len(cluster.nodes)
+
+    Cluster().run(test)
+
+
+def test_a_copy_that_is_several_checks_behind_computes_only_the_last(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Dozens of threads at once would keep the interpreter from the node's event loop."""
+
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database = await stock(client)
+            leader = (await database.about()).leader
+            follower = next(each for each in cluster.nodes if each.address != leader)
+            (copy,) = follower.node.service(Databases).all.hosted.values()
+            service = copy.replica.service
+            service._applies = True  # as during a large write
+            checks = []
+            for _ in range(10):
+                checks.append(asyncio.ensure_future(database.check()))
+                await asyncio.sleep(1)
+            computed = count_calls(monkeypatch, "digests_of")
+            follower.process.loop.call_soon(service._retry)
+            for check in checks:
+                assert [each.is_equal for each in await check] == [True] * 3
+            assert len(computed) == 1
+
+    Cluster().run(test)

@@ -119,6 +119,10 @@ class Comparison:
         """The entry of the last check."""
         self._state = CheckState.UNKNOWN
         self._connection: apsw.Connection | None = None
+        self._thread: Background | None = None
+        """One for all checks: a thread for each would starve the event loop of a lagging copy."""
+        self._computations = 0
+        """How many the thread has yet to finish."""
         self._votes: dict[int, tuple[int, Digests | None]] = {}
         """The last vote of each node, with the entry of its check."""
         self._voted_at: float | None = None
@@ -229,13 +233,16 @@ class Comparison:
         self._state = CheckState.UNKNOWN if connection is None else CheckState.RUNNING
         self._reply(index)
         if connection is not None:
-            thread = self._ports.background("quorate-sql-check")
+            self._thread = thread = self._thread or self._ports.background("quorate-sql-check")
+            self._computations += 1
             thread.start(partial(self._computed, index, thread), self._compute, connection)
         else:
             self._timer = self._loop.call_later(0, self._vote)
 
-    def _compute(self, connection: apsw.Connection) -> dict[str, bytes]:
+    def _compute(self, connection: apsw.Connection) -> Digests | None:
         with closing(connection):
+            if self._connection is not connection:  # a later check has replaced this one
+                return None
             connection.set_progress_handler(lambda: self._connection is not connection, 100_000)
             try:
                 digests = digests_of(connection)
@@ -252,7 +259,10 @@ class Comparison:
         digests: dict[str, bytes] | None,
         error: BaseException | None,
     ) -> None:
-        thread.close()
+        self._computations -= 1
+        if not self._computations:
+            self._thread = None
+            thread.close()
         if index != self._index or self._closed:
             return
         self._connection, self._own = None, digests

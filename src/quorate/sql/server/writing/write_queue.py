@@ -100,9 +100,13 @@ class WriteQueue:
             self.rejections.reject(request.id, reply, lost)
 
     def append_check(self, step: Check | Digest) -> None:
-        """Append a step of a comparison to the log, unless this node ceases to lead before."""
+        """Append a step of a comparison to the log, unless this node ceases to lead before.
+
+        A step that is waiting already serves for both: a check stays due during a long write.
+        """
         if self._log.leads and self._executor.writer.is_upgraded:
-            self._scheduler.checks.append(step)
+            if step not in self._scheduler.checks:
+                self._scheduler.checks.append(step)
             self.dispatch()
 
     def stop(self, owner: object, notice: RunStatements | None = None) -> None:
