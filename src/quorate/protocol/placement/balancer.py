@@ -164,6 +164,8 @@ class Balancer:
         self._replicas = sum(spread.base.values()) + spread.extras
         self._rows = rows
         self._first = [row[0] if row else -1 for row in rows]
+        self._admitted: dict[tuple[str, ...], list[int]] = {}
+        """The nodes whose zone fits to these zones. Thousands of rows have few different ones."""
 
     def balance(self) -> list[Row]:
         """Return the balanced rows, each in the order of preference."""
@@ -216,6 +218,13 @@ class Balancer:
             return False
         return self._spread.admits([self._zones[each] for each in row], self._zones[node])
 
+    def _admitted_to(self, row: Row) -> list[int]:
+        zones = tuple(sorted(self._zones[each] for each in row))
+        if zones not in self._admitted:
+            admits = partial(self._spread.admits, zones)
+            self._admitted[zones] = [node for node, zone in self._zones.items() if admits(zone)]
+        return self._admitted[zones]
+
     def _keep_what_fits(self, partition: int) -> None:
         """Drop nodes that have left, and surplus nodes of a zone: those furthest above quota."""
         kept: Row = []
@@ -230,7 +239,7 @@ class Balancer:
     def _fill(self, partition: int) -> None:
         row = self._rows[partition]
         while len(row) < self._replicas:
-            fitting = [node for node in self._zones if self._fits(row, node)]
+            fitting = [node for node in self._admitted_to(row) if node not in row]
             wanting = [node for node in fitting if self._missing[node] > 0]
             node = max(wanting or fitting, key=lambda each: self._scores[each][partition])
             row.append(node)
