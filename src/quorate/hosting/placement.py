@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Final, TypeAlias
 
 import msgspec
@@ -94,6 +95,10 @@ class PlacementDriver:
         self._replication = replication
         self._post = post
         self._partitions = partitions
+        # On a slow processor, computing a table can cost the lead before it is proposed. A node
+        # keeps the result for its next term, or one election would follow another.
+        self._first_view = lru_cache(1)(first_view)
+        self._begin_move = lru_cache(1)(begin_move)
         self._version = 0
         self._asked = False
         """Whether a client needs a placement."""
@@ -223,11 +228,13 @@ class PlacementDriver:
         if self.view is not None:
             after = self._next_view(self.view, members)
         else:
-            nodes = map(PlacedNode, members)
+            nodes = tuple(map(PlacedNode, members))
             # After a recovery, this is above all epochs of the old cluster.
             epoch = self._version + 1
-            after = first_view(nodes, epoch=epoch, partitions=self._partitions, replicas=copies)
-        if after is not self.view:
+            after = self._first_view(
+                nodes, epoch=epoch, partitions=self._partitions, replicas=copies
+            )
+        if after != self.view:
             self._propose(after)
         elif self._fences:
             make, answer = self._fences.pop(0)
@@ -265,7 +272,7 @@ class PlacementDriver:
             else:
                 self._requests.append((request, answer))
         view = end_move(view)
-        moving = begin_move(view, nodes, self._replication.copies)
+        moving = self._begin_move(view, nodes, self._replication.copies)
         # Reads and writes need a majority of the new owners too.
         is_harmful = lacks_quorum(moving, list(filter(self.is_alive, members)))
         return postpone_move(view, nodes) if is_harmful else moving
