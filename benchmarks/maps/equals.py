@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, Final, Protocol
+from uuid import uuid4
 
 import uvloop
 from cassandra import ConsistencyLevel
@@ -85,8 +86,12 @@ class BareCassandra(Driver):
             servers.hosts, servers.port, protocol_version=4, execution_profiles=profiles
         )
         self._session = session = self.cluster.connect(keyspace, wait_for_all_pools=True)
+        # A node that has just started may miss what another one tells it. With one id, all nodes
+        # create the same table.
         for table in ("plain", "serial"):
-            session.execute(f"CREATE TABLE {table} (key int PRIMARY KEY, value blob)")
+            columns = f"(key int PRIMARY KEY, value blob) WITH ID = {uuid4()}"
+            for host in self.cluster.metadata.all_hosts():
+                session.execute(f"CREATE TABLE IF NOT EXISTS {table} {columns}", host=host)
         self._put = session.prepare("UPDATE plain SET value = ? WHERE key = ?")
         self._get = session.prepare("SELECT value FROM plain WHERE key = ?")
         self._swap = session.prepare("UPDATE serial SET value = ? WHERE key = ? IF value = ?")
