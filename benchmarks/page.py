@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from benchmarks.machine import STOLEN_MAX
-from benchmarks.report import NOT_WARM, OURS, Table, cell, markdown
+from benchmarks.report import NOT_WARM, OURS, Row, Table, cell, markdown
 
 ROOT: Final = Path(__file__).parents[1]
 RESULTS: Final = ROOT / "benchmarks" / "results.json"
@@ -109,12 +109,12 @@ def readme(results: Results) -> str:
     lines = ["| | Quorate | peer | the peer is |", "|---|---:|---:|---|"]
     for each in HEADLINE_ROWS:
         rows = ((table, row) for table in results[each.benchmark].tables for row in table.rows)
-        table, values = next((table, row.values) for table, row in rows if row.label == each.row)
+        table, row = next((table, row) for table, row in rows if row.label == each.row)
         peer = each.peer_label + (" (warm-up unfinished)" if NOT_WARM in table.method else "")
-        ours, theirs = values[OURS], values.get(each.peer)
+        ours, theirs = row.values[OURS], row.values.get(each.peer)
         if isinstance(ours, float) and isinstance(theirs, float):
             is_behind = ours > theirs if each.label.endswith(LOWER_IS_BETTER) else ours < theirs
-            own = f"**behind:** {cell(ours)}" if is_behind else cell(ours)
+            own = _mark(row, is_behind=is_behind) + cell(ours)
             lines.append(f"| {each.label} | {own} | {cell(theirs)} | {peer} |")
     machines = {results[each.benchmark].machine for each in HEADLINE_ROWS}
     machine = min(machines) if len(machines) == 1 else "not the same one for every row"
@@ -125,6 +125,14 @@ def readme(results: Results) -> str:
         "Python, which is 10 to 20 % slower on puts."
     )
     return HEADLINE.sub(lambda _: "\n".join([_wrapped(how), "", *lines, ""]), text)
+
+
+def _mark(row: Row, *, is_behind: bool) -> str:
+    """Return what stands before our figure. The ratio pairs the rounds, so it may disagree."""
+    has_one_peer = len(row.values.keys() - {OURS}) == 1
+    if has_one_peer and row.ratio is not None and (row.ratio < 1) != is_behind:
+        return "a tie: "
+    return "**behind:** " if is_behind else ""
 
 
 def _setup(run: Run) -> str:

@@ -58,6 +58,18 @@ def test_the_readme_has_eight_figures_and_says_where_we_are_behind() -> None:
     assert any("**behind:**" in each for each in rows)
 
 
+@pytest.mark.parametrize(
+    ("ours", "shown"),
+    [([3.0, 4.0, 9.0], "4"), ([1.0, 4.0, 7.0], "a tie: 4"), ([1.0, 2.0, 7.0], "**behind:** 2")],
+)
+def test_the_readme_claims_no_lead_that_the_ratio_denies(ours: list[float], shown: str) -> None:
+    results, headline = page.load(), page.HEADLINE_ROWS[0]
+    samples = {"quorate": {"rate": ours}, headline.peer: {"rate": [2.0, 3.0, 8.0]}}
+    metric = Metric("rate", headline.row, higher=True)
+    results[headline.benchmark].tables[:] = [table("title", "method", samples, [metric])]
+    assert f"| {headline.label} | {shown} | 3 |" in page.readme(results)
+
+
 def test_the_readme_says_if_a_warm_up_did_not_finish(monkeypatch) -> None:
     results = page.load()
     monkeypatch.setattr("benchmarks.warm_up.UNFINISHED", ["minio"])
