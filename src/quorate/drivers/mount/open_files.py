@@ -7,6 +7,7 @@ cached pages are dropped.
 
 Invariant: the kernel learns a larger size only after it has dropped the page with the old end. It
 fills that page with zeros, and programs read it without a lock, up to whatever the size is by then.
+That can't stop a read that already has the page: see `growing_files.py`.
 """
 
 from __future__ import annotations

@@ -15,6 +15,7 @@ from weakref import WeakSet
 from quorate.drivers.mount import wire
 from quorate.drivers.mount.channel import Channel, Request
 from quorate.drivers.mount.file_system import FileSystem
+from quorate.drivers.mount.growing_files import may_grow
 from quorate.drivers.mount.inodes import Inode
 from quorate.drivers.mount.locking import LockKind, Locks, Waiter, whole_file
 from quorate.drivers.mount.metadata import (
@@ -315,17 +316,29 @@ class Operations:
 
     async def _open(self, inode: Inode, flags: int) -> bytes:
         handle = await self.system.open(inode, flags)
-        await self._files.renew_pages(self._files[handle].file)
+        file = self._files[handle].file
+        await self._files.renew_pages(file)
         reply = wire.OPEN_KEEP_CACHE
-        if flags & os.O_APPEND and (self.maps_direct or flags & os.O_ACCMODE == os.O_WRONLY):
-            # The page cache would cut a write into parts, and others could append between them.
+        if self._bypasses_cache(file, flags):
             reply |= wire.OPEN_DIRECT_IO
             self._uncached.add(handle)
         return wire.OPEN_OUT.pack(handle, reply)
 
+    def _bypasses_cache(self, file: OpenFile, flags: int) -> bool:
+        access = flags & os.O_ACCMODE
+        if access != os.O_WRONLY and not self.maps_direct:
+            return False  # `mmap` would fail
+        if flags & os.O_APPEND:
+            # The page cache would cut a write into parts, and others could append between them.
+            return True
+        is_log = file.has_appends or may_grow(file.editor.found.entry, self._now_ms)
+        return access == os.O_RDONLY and is_log
+
     async def read(self, request: Request) -> bytes:
         """Return some bytes; fewer at the end of the file."""
         handle, offset, size, _, _ = wire.TRANSFER_IN.unpack_from(request.body)
+        if handle in self._uncached and offset + size > self._files.usable(handle).file.editor.size:
+            await self._current(request)  # the kernel asks for a newer size only in a cached read
         return await self._files.read(handle, offset, size)
 
     async def lseek(self, request: Request) -> bytes:
