@@ -17,7 +17,13 @@ from quorate.codecs.zookeeper import records
 from quorate.codecs.zookeeper.records import ANY_VERSION, Acl, CreateMode, Operation
 from quorate.engines.zookeeper import ZooKeeperStore
 from quorate.engines.zookeeper.connection import Request
-from quorate.errors import InvalidRequest, LimitExceeded, Unauthenticated, UnsupportedByEngine
+from quorate.errors import (
+    InvalidRequest,
+    LimitExceeded,
+    Unauthenticated,
+    Unavailable,
+    UnsupportedByEngine,
+)
 from quorate.store.compare import create_revision, version
 from quorate.store.types import Delete, Put, Range, WatchRequest, prefix_end, prefix_range
 
@@ -68,6 +74,20 @@ def test_a_condition_notices_a_key_that_was_deleted_and_created_again(
         assert found is not None
         assert found.value == b"another's"
         await store.close()
+
+    asyncio.run(body())
+
+
+def test_a_read_that_close_overtakes_raises_unavailable(server: ZooKeeperServers) -> None:
+    async def body() -> None:
+        store = ZooKeeperStore(server.addresses, "/overtaken")
+        await store.put(b"a/b/c", b"")
+        # The read needs a round trip for each level, and the session ends after the first.
+        reading = asyncio.create_task(store.range(prefix_range(b"a/")))
+        await asyncio.sleep(0)
+        await store.close()
+        with pytest.raises(Unavailable, match="closed"):
+            await reading
 
     asyncio.run(body())
 

@@ -306,6 +306,8 @@ class RenewingSession(Session):
         """Return an open connection. Raises Unavailable."""
         try:
             connection = await super().connect(deadline)
+        except LeaseNotFound:  # this session has no lease, and ends only with its client
+            raise Unavailable("the client was closed") from None
         except Unavailable as error:
             self.state.lost(str(error))
             raise
