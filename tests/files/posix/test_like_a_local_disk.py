@@ -8,7 +8,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+import fcntl
+import os
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from multiprocessing.pool import Pool
 from pathlib import Path
@@ -107,6 +109,54 @@ class TestAMount:
         local, mounted = directories
         on_mounts = follow_a_log([mounted[0], mounted[-1]], mounted[-1], lines=200)
         assert on_mounts == follow_a_log([local, local], local, lines=200) == set()
+
+
+class Sides(NamedTuple):
+    """One file, as two programs reach it."""
+
+    here: Path
+    there: Path
+
+
+@pytest.fixture(params=[("local", "local"), ("one", "one"), ("one", "two")], ids="-".join)
+def sides(places: Path, request: pytest.FixtureRequest) -> Sides:
+    name = Path(mkdtemp(dir=places / request.param[0])).name
+    return Sides(*(places / each / name / "file" for each in request.param))
+
+
+Lock = Callable[[object, int], object]
+
+
+@NEEDS_FUSE
+@pytest.mark.system
+@pytest.mark.root
+@pytest.mark.parametrize("lock", [fcntl.flock, fcntl.lockf])
+class TestAfterALock:
+    @pytest.mark.parametrize("is_replaced", [False, True])
+    def test_a_file_shows_that_it_has_lost_its_name(
+        self, sides: Sides, lock: Lock, *, is_replaced: bool
+    ) -> None:
+        with sides.here.open("ab") as file:
+            assert os.fstat(file.fileno()).st_nlink == 1
+            if is_replaced:
+                sides.there.with_name("new").touch()
+                sides.there.with_name("new").rename(sides.there)
+            else:
+                sides.there.unlink()
+            lock(file, fcntl.LOCK_EX)
+            status = os.fstat(file.fileno())
+            assert status.st_nlink == 0
+            sides.there.touch()
+            assert not os.path.samestat(status, sides.here.stat())
+
+    def test_a_file_has_its_newest_mode_and_time(self, sides: Sides, lock: Lock) -> None:
+        with sides.here.open("ab") as file:
+            os.fstat(file.fileno())
+            sides.there.chmod(0o640)
+            os.utime(sides.there, (5, 5))
+            lock(file, fcntl.LOCK_EX)
+            status = os.fstat(file.fileno())
+            assert (status.st_mode & 0o777, status.st_mtime) == (0o640, 5)
 
 
 def test_the_manual_shows_each_difference_and_no_other() -> None:

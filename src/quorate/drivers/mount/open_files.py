@@ -547,12 +547,14 @@ class OpenFiles:
         return _bytes_of(found.entry) != _bytes_of(before.entry)
 
     async def synchronize(self, file: OpenFile) -> None:
-        """Let programs see the newest bytes and size from now on."""
+        """Let programs see the newest bytes and status from now on."""
         await self.update(file)
         if _bytes_of(file.inode.found.entry) != _bytes_of(file.editor.found.entry):
             await self._commit(file)
         await self._follow(file)
         await self.renew_pages(file)
+        # Also with the same bytes: programs ask `fstat` whether their lock file was removed.
+        self._channel.expire_status(file.inode.id)
 
     async def drop_pages(self, file: OpenFile) -> None:
         """Let the kernel write back and forget what it has cached of a file."""
