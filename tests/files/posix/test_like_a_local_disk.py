@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import mmap
 import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from multiprocessing.pool import Pool
 from pathlib import Path
-from tempfile import TemporaryDirectory, mkdtemp
+from tempfile import TemporaryDirectory, TemporaryFile, mkdtemp
 from typing import NamedTuple
 
 import pytest
@@ -127,6 +128,18 @@ def sides(places: Path, request: pytest.FixtureRequest) -> Sides:
 Lock = Callable[[object, int], object]
 
 
+def append(path: Path, data: bytes) -> None:
+    with path.open("ab") as file:
+        file.write(data)
+
+
+def sent_from(descriptor: int, start: int) -> bytes:
+    """Unlike `read`, `sendfile` goes by the size that the kernel has, and never asks for it."""
+    with TemporaryFile() as copy:
+        os.sendfile(copy.fileno(), descriptor, start, 1000)
+        return os.pread(copy.fileno(), 1000, 0)
+
+
 @NEEDS_FUSE
 @pytest.mark.system
 @pytest.mark.root
@@ -157,6 +170,65 @@ class TestAfterALock:
             lock(file, fcntl.LOCK_EX)
             status = os.fstat(file.fileno())
             assert (status.st_mode & 0o777, status.st_mtime) == (0o640, 5)
+
+    @pytest.mark.parametrize("size", [9, 4096, 4097])
+    def test_an_append_tells_where_it_has_ended(self, sides: Sides, lock: Lock, size: int) -> None:
+        with sides.here.open("ab", 0) as first, sides.there.open("ab", 0) as second:
+            for number, file in enumerate([first, second] * 3, 1):
+                lock(file, fcntl.LOCK_EX)
+                file.write(b"x" * size)
+                assert file.tell() == number * size
+                lock(file, fcntl.LOCK_UN)
+
+    @pytest.mark.parametrize("size", [0, 3])
+    def test_an_append_tells_that_also_if_the_file_was_cut(
+        self, sides: Sides, lock: Lock, size: int
+    ) -> None:
+        with sides.here.open("ab", 0) as file:
+            file.write(b"x" * 100)
+            os.fsync(file)
+            os.truncate(sides.there, size)
+            lock(file, fcntl.LOCK_EX)
+            file.write(b"y")
+            assert file.tell() == size + 1
+
+    @pytest.mark.parametrize("is_moved", [False, True])
+    @pytest.mark.parametrize("size", [2 << 20, (2 << 20) + 10, (2 << 20) - 99])
+    def test_sendfile_gets_what_was_appended(
+        self, sides: Sides, lock: Lock, size: int, *, is_moved: bool
+    ) -> None:
+        sides.there.write_bytes(b"x" * size)
+        with sides.here.open("rb", 0) as file:
+            file.read()
+            append(sides.there, b"y" * 100)
+            if is_moved:
+                sides.there.rename(sides.there.with_name("moved"))
+            lock(file, fcntl.LOCK_SH)
+            assert sent_from(file.fileno(), size - 1) == b"x" + b"y" * 100
+
+    def test_a_mapping_keeps_its_last_byte(self, sides: Sides, lock: Lock) -> None:
+        with sides.here.open("w+b", 0) as file:
+            append(sides.there, b"abc")
+            sides.here.stat()
+            with mmap.mmap(file.fileno(), 3) as mapping:
+                mapping[2:] = b"C"
+                lock(file, fcntl.LOCK_EX)
+                assert mapping[:] == b"abC"
+        assert sides.here.read_bytes() == b"abC"
+
+
+@NEEDS_FUSE
+@pytest.mark.system
+@pytest.mark.root
+class TestAFileThatIsOpen:
+    def test_another_open_has_its_newest_size(self, sides: Sides) -> None:
+        with sides.here.open("w+b"):
+            for number in range(200):
+                append(sides.there, b"y")
+                again = os.open(sides.here, os.O_RDWR)  # Python's `open` would call `fstat`
+                sent = sent_from(again, number)
+                os.close(again)
+                assert sent == b"y"
 
 
 def test_the_manual_shows_each_difference_and_no_other() -> None:

@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
 from quorate.errors import ConfigurationError
@@ -30,14 +30,19 @@ REQUEST: Final = Struct("=IIQQIII4x")
 REPLY: Final = Struct("=IiQ")
 INODE_RANGE: Final = Struct("=Qqq")
 ENTRY_NAME: Final = Struct("=QI4x")
+STORED_RANGE: Final = Struct("=QQI4x")
 INVALIDATE_INODE: Final = 2
 INVALIDATE_ENTRY: Final = 3
+STORE: Final = 4
 HEADROOM: Final = 4096
 """What a request may have besides the bytes of a write."""
 BATCH: Final = 16
 """How many requests are read in one turn of the event loop."""
 THREADS_MAX: Final = 1024
 """Each file or directory in which a call waits for the cluster may keep a thread waiting, too."""
+
+Notice: TypeAlias = tuple[int, bytes]
+"""The code and the body of something that the kernel is told unasked."""
 
 
 class Request(NamedTuple):
@@ -118,18 +123,32 @@ class Channel:
 
         It waits for all reads of the file, so each file gets only one thread at a time.
         """
+        await self._notify_in_turn(inode, _drop_from(inode, start))
+
+    async def extend(self, inode: int, size: int, last: bytes, old_end: int) -> None:
+        """Drop the pages from `old_end` on, and then raise the kernel's size of a file.
+
+        The kernel takes a size unasked only with bytes that end there, so this needs the `last`
+        one. It must not stay in the cache: a program may have overwritten it meanwhile.
+        """
+        stored = STORE, STORED_RANGE.pack(inode, size - 1, 1) + last
+        notices = _drop_from(inode, old_end), stored, _drop_from(inode, size - 1)
+        await self._notify_in_turn(inode, *notices)
+
+    async def _notify_in_turn(self, inode: int, *notices: Notice) -> None:
         turn = self._dropping.setdefault(inode, asyncio.Lock())
         await turn.acquire()
-        dropped = self._notify(INVALIDATE_INODE, INODE_RANGE.pack(inode, start, 0))
-        dropped.add_done_callback(lambda _: turn.release())
-        await shielded(dropped)
+        told = self._notify(*notices)
+        told.add_done_callback(lambda _: turn.release())
+        await shielded(told)
 
     def drop_name(self, directory: int, name: bytes) -> asyncio.Future[None]:
         """Let the kernel look a name up again, soon."""
-        return self._notify(INVALIDATE_ENTRY, ENTRY_NAME.pack(directory, len(name)) + name + b"\0")
+        body = ENTRY_NAME.pack(directory, len(name)) + name + b"\0"
+        return self._notify((INVALIDATE_ENTRY, body))
 
     async def look_up(self, names: Sequence[str]) -> None:
-        """Let the kernel look a path up. Only that tells it where a directory has moved.
+        """Let the kernel look a path up. Only that tells it of a move, or of a smaller size.
 
         Another process does it: one that waits for its own answer could not be killed.
         """
@@ -139,10 +158,14 @@ class Channel:
             with suppress(OSError):
                 await asyncio.get_running_loop().run_in_executor(self._threads, run)
 
-    def _notify(self, code: int, body: bytes) -> asyncio.Future[None]:
+    def _notify(self, *notices: Notice) -> asyncio.Future[None]:
+        def tell() -> None:
+            for code, body in notices:
+                self._write(code, 0, body)
+
         # The kernel may wait for requests that the event loop has yet to answer.
         loop = asyncio.get_running_loop()
-        notice = loop.run_in_executor(self._threads, self._write, code, 0, body)
+        notice = loop.run_in_executor(self._threads, tell)
         self._notices.add(notice)
         notice.add_done_callback(self._notices.discard)
         return shielded(notice)  # its thread goes on if the caller is cancelled
@@ -181,3 +204,7 @@ class Channel:
         if self._is_mounted:
             command = [self._program, "-u", "-q", "-z", "--", str(self._directory)]
             subprocess.run(command, check=False)  # noqa: S603  as above
+
+
+def _drop_from(inode: int, start: int) -> Notice:
+    return INVALIDATE_INODE, INODE_RANGE.pack(inode, start, 0)

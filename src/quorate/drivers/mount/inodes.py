@@ -51,6 +51,20 @@ class Inode:
         """Stands for the bytes that the kernel may have cached."""
         self.padded_ends: set[int] = set()
         """Where reads have met the end of the file. The kernel caches zeros behind these places."""
+        self.least_size = self.most_size = found.entry.size
+        """The kernel's size lies between these. It ignores a status that races with a change."""
+
+    def note_offered_size(self, size: int) -> None:
+        """Note a size that the kernel may take."""
+        self.least_size, self.most_size = min(self.least_size, size), max(self.most_size, size)
+
+    def note_reached_size(self, size: int) -> None:
+        """Note a size that the kernel takes if its own is smaller."""
+        self.least_size, self.most_size = max(self.least_size, size), max(self.most_size, size)
+
+    def note_size(self, size: int) -> None:
+        """Note a size that the kernel takes."""
+        self.least_size = self.most_size = size
 
     @property
     def path(self) -> Path:

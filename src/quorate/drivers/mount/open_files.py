@@ -91,6 +91,8 @@ class OpenFile:
         """Whether a time was set after the last write, and no name was left to publish both."""
         self.committing = asyncio.Lock()
         """Keeps writes and commits in the order of their calls."""
+        self.sizing = asyncio.Lock()
+        """Held while the kernel is told the size. No lock is granted meanwhile."""
         self.merges = 0
         """The editor's count before the unpublished bytes."""
         self.has_appends = False
@@ -288,6 +290,7 @@ class OpenFiles:
             raise PermitEnded(f"the changes of {shown(file.editor.path)} are lost: write it again")
         if start + size > file.editor.size:
             file.inode.padded_ends.add(file.editor.size)  # now: it may grow during the read
+            file.inode.note_offered_size(file.editor.size)
         return await ahead.read(start, size)
 
     async def seek(self, handle: int, start: int, *, hole: bool) -> int:
@@ -323,6 +326,7 @@ class OpenFiles:
             if not is_mapped:
                 await self._need_room(file, file.editor.size if appends else start, len(data))
             end = await file.editor.write(data, None if appends else start)
+            file.inode.note_reached_size(start + len(data))
             file.written_bytes += len(data)
             file.note_change()
             file.authors.add(handle)
@@ -553,8 +557,43 @@ class OpenFiles:
             await self._commit(file)
         await self._follow(file)
         await self.renew_pages(file)
+        await self.renew_size(file)
         # Also with the same bytes: programs ask `fstat` whether their lock file was removed.
         self._channel.expire_status(file.inode.id)
+
+    async def renew_size(self, file: OpenFile) -> None:
+        """Wait until the kernel has the size. Appends and `sendfile` use it without asking.
+
+        Not for a request during which the kernel locks a page, the file or its directory.
+        """
+        inode, editor, root = file.inode, file.editor, self._inodes.root.path
+        async with file.sizing:
+            if inode.least_size < editor.size:
+                with suppress(QuorateError):  # a lookup needs no bytes
+                    await self._raise_size(file)
+            size, changes = editor.size, editor.changes
+            if inode.least_size == size == inode.most_size:
+                return
+            if inode.is_removed or inode.path[: len(root)] != root:
+                return
+            with suppress(TimeoutError):  # on a hard mount, no signal would end this wait
+                async with asyncio.timeout(self._access.router.timeout):
+                    await self._channel.look_up(inode.path[len(root) :])
+                if changes == editor.changes:
+                    inode.note_size(size)
+
+    async def _raise_size(self, file: OpenFile) -> None:
+        """Let the kernel have at least the file's size, unless the file changes meanwhile."""
+        inode, editor = file.inode, file.editor
+        await self.drop_pages(file)  # a mapping may have changed the last byte
+        size, changes = editor.size, editor.changes
+        last = await editor.read(size - 1, size) if size else b""
+        if not last or changes != editor.changes:
+            return
+        old_end = min({size - 1, *file.outgrown_ends})
+        inode.padded_ends.add(size)
+        await self._channel.extend(inode.id, size, last, old_end)
+        (inode.note_reached_size if changes == editor.changes else inode.note_offered_size)(size)
 
     async def drop_pages(self, file: OpenFile) -> None:
         """Let the kernel write back and forget what it has cached of a file."""

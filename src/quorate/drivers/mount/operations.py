@@ -199,7 +199,9 @@ class Operations:
         await self.system.rename(parent, old, new_parent, new, replace=replace)
 
     def _entry(self, inode: Inode) -> bytes:
-        return wire.entry_reply(inode.id, self.system.status(inode), inode.fresh_seconds)
+        status = self.system.status(inode)
+        inode.note_offered_size(status.size)
+        return wire.entry_reply(inode.id, status, inode.fresh_seconds)
 
     async def _safe_entry(self, inode: Inode) -> bytes:
         """Return `_entry` of a file that may be open and have grown."""
@@ -241,7 +243,10 @@ class Operations:
             await persist(partial(self.system.resize, self._files.usable(handle).file, size))
         elif valid & wire.SET_SIZE:
             await persist(partial(self.system.truncate, inode, size))
-        return self._status(inode) if valid & wire.SET_SIZE else await self._safe_status(inode)
+        else:
+            return await self._safe_status(inode)
+        inode.note_size(size)
+        return self._status(inode)
 
     async def getxattr(self, request: Request) -> bytes:
         """Return an extended attribute."""
@@ -284,7 +289,9 @@ class Operations:
         return inode
 
     def _status(self, inode: Inode) -> bytes:
-        return wire.status_reply(self.system.status(inode), inode.fresh_seconds)
+        status = self.system.status(inode)
+        inode.note_offered_size(status.size)
+        return wire.status_reply(status, inode.fresh_seconds)
 
     async def _safe_status(self, inode: Inode) -> bytes:
         """Return `_status` of a file that may be open and have grown."""
@@ -312,7 +319,13 @@ class Operations:
     async def open(self, request: Request) -> bytes:
         """Open a file. For O_TRUNC, the kernel sets its size afterwards."""
         flags, _ = wire.TWO_WORDS.unpack_from(request.body)
-        return await self._open(self._inodes[request.inode], flags)
+        inode = self._inodes[request.inode]
+        # Else the lookup before this request has given the kernel the size.
+        may_be_old = inode.is_from_listing or self._files.of(inode) is not None
+        reply = await self._open(inode, flags)
+        if may_be_old and (file := self._files.of(inode)) is not None:
+            await self._files.renew_size(file)
+        return reply
 
     async def _open(self, inode: Inode, flags: int) -> bytes:
         handle = await self.system.open(inode, flags)
@@ -379,7 +392,9 @@ class Operations:
         handle, offset, size, mode = wire.FALLOCATE_IN.unpack_from(request.body)
         if mode:
             raise error(errno.EOPNOTSUPP)
-        await self.system.resize(self._files.usable(handle).file, offset + size, only_grows=True)
+        file = self._files.usable(handle).file
+        await self.system.resize(file, offset + size, only_grows=True)
+        file.inode.note_reached_size(offset + size)
 
     async def fsync(self, request: Request) -> None:
         """Publish a file, with its bytes on several disks."""
