@@ -65,6 +65,19 @@ def test_replacing_a_file_changes_nothing_for_those_who_have_it_open(
         assert reader.read() == mapped[:] == old
 
 
+@pytest.mark.parametrize("last", [b"", b"last"])
+def test_a_user_with_few_rights_reads_a_log_whose_directory_was_removed(
+    two: Machines, last: bytes
+) -> None:
+    (two.there / "log").write_bytes(b"first")
+    with (two.here / "log").open("rb", 0) as reader:
+        append_to(two.there / "log", last)
+        (two.there / "log").unlink()
+        two.there.rmdir()
+        until(lambda: os.fstat(reader.fileno()).st_nlink == 0)
+        assert reader.read() == b"first" + last
+
+
 def test_opening_never_fails_while_another_mount_replaces_the_file(two: Machines) -> None:
     def replace() -> None:
         for size in range(2, 40):

@@ -25,6 +25,7 @@ from tests.files.posix.machine import Machine
 from tests.files.posix.races import Races, follow_a_log, racers
 from tests.seeds import rest_in_soak, seeds_of_run
 from tests.system import ordinary_user
+from tests.waiting import until
 
 import quorate
 from quorate.local_cluster import LocalCluster
@@ -229,6 +230,32 @@ class TestAFileThatIsOpen:
                 sent = sent_from(again, number)
                 os.close(again)
                 assert sent == b"y"
+
+    @pytest.mark.parametrize("size", [6, 2 << 20], ids=["log", "cached"])
+    @pytest.mark.parametrize("last", [b"", b"last\n"])
+    @pytest.mark.parametrize("end", ["removed", "replaced", "rotated", "with its directory"])
+    def test_it_is_read_to_its_end_once_its_name_is_gone(
+        self, sides: Sides, size: int, last: bytes, end: str
+    ) -> None:
+        path = sides.there
+        path.write_bytes(b"x" * size)
+        with sides.here.open("rb", 0) as reader:
+            reader.read()
+            if end == "rotated":
+                path = path.rename(path.with_name("older"))
+            append(path, last)
+            if end == "replaced":
+                path.with_name("new").write_bytes(b"another file")
+                path.with_name("new").rename(path)
+            else:
+                path.unlink()
+            if end == "with its directory":
+                path.parent.rmdir()
+            if end in ("rotated", "with its directory"):  # no name tells of the removal
+                until(lambda: not os.fstat(reader.fileno()).st_nlink)
+            else:
+                assert sides.here.exists() == (end == "replaced")
+            assert [os.read(reader.fileno(), 100) for _ in range(2)] == [last, b""]
 
 
 def test_the_manual_shows_each_difference_and_no_other() -> None:

@@ -43,6 +43,7 @@ class NameChange(NamedTuple):
     found: Found | None
     is_new: bool
     """Whether the name was added, replaced or removed."""
+    before: Found | None
 
 
 def _may_be_renamed(before: KeyValue, now: KeyValue) -> bool:
@@ -326,4 +327,4 @@ class Directories:
         is_new = now is None or before is None or identity_of(*now) != identity_of(*before)
         if is_new:
             summary.touch(revision)
-        self._on_change(inode, NameChange(name, revision, now, is_new))
+        self._on_change(inode, NameChange(name, revision, now, is_new, before))

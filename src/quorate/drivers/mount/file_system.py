@@ -155,6 +155,8 @@ class FileSystem:
         if inode is not None and not inode.matches(found):
             if inode.is_directory:
                 self._track_soon(inode, None)  # the kernel drops the name after this answer
+            elif self.files.of(inode) is not None:
+                self._channel.expire_status(inode.id)  # its readers now expect the rest
             inode.fresh_until, inode = 0.0, None
         if found is None:
             raise PathMissing(f"{shown(path)} does not exist")
@@ -334,6 +336,8 @@ class FileSystem:
         self.listings.changed(directory, change.name)
         if change.is_new:
             self._channel.expire_status(directory.id)
+            if change.before is not None:
+                self.files.left_name(change.before)
         inode = self.inodes.at(directory, change.name)
         if inode is None or not inode.is_directory or change.revision <= inode.found.revision:
             return
@@ -430,6 +434,11 @@ class FileSystem:
         self.listings.changed(parent, name)
         self._unname(inode, removed, is_kept=is_kept)
         self._directories.changed(parent, name, revision, is_directory=False)
+        await self._show_newer(inode)
+
+    async def _show_newer(self, inode: Inode | None) -> None:
+        if inode is not None and (file := self.files.of(inode)) is not None:
+            await self.files.show_newer(file)
 
     async def _publish_for_trash(self, inode: Inode) -> None:
         """Let the trash get all that was written. Without one, nobody could read these bytes."""
@@ -481,6 +490,7 @@ class FileSystem:
                 await self.files.show_newer(file)
         if found.entry.kind is Kind.DIRECTORY:
             self.files.moved(source, target)
+        await self._show_newer(other)
 
     def _name(self, inode: Inode, parent: Inode, name: str, found: Found) -> None:
         self.inodes.place(inode, parent, (name,))
@@ -488,7 +498,8 @@ class FileSystem:
         self._directories.changed(parent, name, found.revision, is_directory=inode.is_directory)
 
     def _unname(self, inode: Inode | None, removed: Found | None, *, is_kept: bool) -> None:
-        if inode is not None and inode.matches(removed):
+        if inode is not None and removed is not None and inode.matches(removed):
+            self.inodes.saw(inode, removed, self.inodes.tick)  # others may have just appended
             self.inodes.remove(inode)
             self._directories.forget(inode)
             inode.is_unlinked, inode.is_in_trash = True, is_kept

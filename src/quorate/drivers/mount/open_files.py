@@ -36,16 +36,18 @@ from quorate.errors import (
     DirectoryQuotaExceeded,
     DiskFull,
     FileChanged,
+    PermissionDenied,
     QuorateError,
     Refused,
     Unavailable,
 )
 from quorate.files.client.editor import Access, FileEditor
 from quorate.files.client.in_doubt import HistoryGone
+from quorate.files.client.locating import last_version
 from quorate.files.client.locks import FencedTree
-from quorate.files.client.tree import Path, shown
+from quorate.files.client.tree import Found, Path, shown
 from quorate.files.client.upload import PermitEnded
-from quorate.files.entries import Entry, top_in
+from quorate.files.entries import Entry, identity_of, key_of, top_in
 
 RETRY_SECONDS: Final = 5.0
 """How long to wait before the changes of a file are sent again."""
@@ -85,6 +87,8 @@ class OpenFile:
         """The handles that may have written the unpublished bytes."""
         self.is_cut_in_vain = False
         """Whether its only change is a new size, which came after another client had removed it."""
+        self.is_end_unknown = False
+        """Whether its removal was noticed too late to find its last version."""
         self.is_time_shown = False
         """Whether programs may have seen the times of the last write. Then these must stay."""
         self.is_time_set = False
@@ -527,11 +531,51 @@ class OpenFiles:
             return
         found = await file.editor.locate()
         if found is None:
-            self._inodes.remove(inode)
+            last = await self._last_version(file)
+            if not inode.is_removed:
+                file.is_end_unknown = last is None
+                self._inodes.saw(inode, last or inode.found, tick)
+                self._inodes.remove(inode)
             return
         if inode.changed_at <= tick and inode.path != file.editor.path:
             self._inodes.place(inode, None, file.editor.path)
         self._inodes.saw(inode, found, tick)
+
+    async def _last_version(self, file: OpenFile) -> Found | None:
+        """Return what a file was when another client removed it; None if that is forgotten."""
+        inode, store = file.inode, self._access.tree.store
+        above = inode.parent
+        key = file.editor.key if above is None else key_of(above.found.entry.id, inode.names[-1])
+        if key and store.capabilities.past_revisions:
+            try:
+                # The right to a key ends with its directory. Then only `left_name` can tell.
+                with suppress(PermissionDenied):
+                    async with asyncio.timeout(self._access.router.timeout):
+                        return await last_version(store, key, inode.found)
+            except TimeoutError as trouble:
+                raise Unavailable(f"no answer about the end of {shown(inode.path)}") from trouble
+        return inode.found
+
+    def left_name(self, last: Found) -> None:
+        """Follow an open file that had this version when it was renamed, replaced or removed.
+
+        That can't wait for the next read: the cluster keeps removed bytes for only a minute.
+        """
+
+        async def follow(file: OpenFile) -> None:
+            with suppress(QuorateError):  # the next read tries again
+                if file.users and not file.inode.is_removed:
+                    await self.update(file)
+                if file.users:
+                    await self.show_newer(file)
+
+        identity = identity_of(*last)
+        for inode, file in self._files.items():
+            if inode.identity == identity:
+                if last.revision > inode.found.revision:
+                    self._inodes.saw(inode, last, self._inodes.tick)
+                inode.fresh_until = 0.0
+                self._start(follow(file))
 
     async def show_newer(self, file: OpenFile) -> None:
         """Go on with the version that the inode has, unless bytes are waiting to appear."""
@@ -567,33 +611,42 @@ class OpenFiles:
         Not for a request during which the kernel locks a page, the file or its directory.
         """
         inode, editor, root = file.inode, file.editor, self._inodes.root.path
-        async with file.sizing:
-            if inode.least_size < editor.size:
-                with suppress(QuorateError):  # a lookup needs no bytes
-                    await self._raise_size(file)
-            size, changes = editor.size, editor.changes
-            if inode.least_size == size == inode.most_size:
-                return
-            if inode.is_removed or inode.path[: len(root)] != root:
-                return
-            with suppress(TimeoutError):  # on a hard mount, no signal would end this wait
-                async with asyncio.timeout(self._access.router.timeout):
-                    await self._channel.look_up(inode.path[len(root) :])
-                if changes == editor.changes:
-                    inode.note_size(size)
+        with suppress(QuorateError):  # a lookup needs no bytes
+            await self.raise_size(file)
+        size, changes = editor.size, editor.changes
+        if inode.least_size == size == inode.most_size:
+            return
+        if inode.is_removed or inode.path[: len(root)] != root:
+            return
+        with suppress(TimeoutError):  # on a hard mount, no signal would end this wait
+            async with asyncio.timeout(self._access.router.timeout):
+                await self._channel.look_up(inode.path[len(root) :])
+            if changes == editor.changes:
+                inode.note_size(size)
 
-    async def _raise_size(self, file: OpenFile) -> None:
+    async def raise_size(self, file: OpenFile) -> None:
         """Let the kernel have at least the file's size, unless the file changes meanwhile."""
         inode, editor = file.inode, file.editor
-        await self.drop_pages(file)  # a mapping may have changed the last byte
-        size, changes = editor.size, editor.changes
-        last = await editor.read(size - 1, size) if size else b""
-        if not last or changes != editor.changes:
-            return
-        old_end = min({size - 1, *file.outgrown_ends})
-        inode.padded_ends.add(size)
-        await self._channel.extend(inode.id, size, last, old_end)
-        (inode.note_reached_size if changes == editor.changes else inode.note_offered_size)(size)
+        async with file.sizing:
+            if inode.least_size >= editor.size:
+                return
+            await self.drop_pages(file)  # a mapping may have changed the last byte
+            size, changes = editor.size, editor.changes
+            last = await editor.read(size - 1, size) if size else b""
+            if not last or changes != editor.changes:
+                return
+            old_end = min({size - 1, *file.outgrown_ends})
+            inode.padded_ends.add(size)
+            await self._channel.extend(inode.id, size, last, old_end)
+            if changes == editor.changes:
+                inode.note_reached_size(size)
+            else:
+                inode.note_offered_size(size)
+
+    def has_unseen_end(self, inode: Inode) -> bool:
+        """Return whether a removed file may be longer than the kernel knows."""
+        file = self._files.get(inode)
+        return file is not None and inode.is_removed and inode.least_size < file.editor.size
 
     async def drop_pages(self, file: OpenFile) -> None:
         """Let the kernel write back and forget what it has cached of a file."""

@@ -36,6 +36,7 @@ from quorate.drivers.mount.metadata import (
 from quorate.drivers.mount.open_files import OpenFile
 from quorate.drivers.mount.outages import persist
 from quorate.drivers.mount.space import read_space
+from quorate.errors import FileChanged
 from quorate.files.client.editor import XATTRS, Access
 from quorate.files.client.tree import Path, Tree
 from quorate.files.entries import NAME_BYTES_MAX, TARGET, Entry, Kind, encode_name
@@ -89,6 +90,7 @@ class Operations:
         if request.opcode == wire.Opcode.GETATTR:
             inode = self._inodes[request.inode]
             is_ready = self.system.is_current(inode) and not self._files.has_old_end(inode)
+            is_ready = is_ready and not self._files.has_unseen_end(inode)
             return self._status(inode) if is_ready else None
         if request.opcode == wire.Opcode.GETXATTR:
             # The kernel asks for security.capability before each write.
@@ -217,7 +219,12 @@ class Operations:
 
     async def getattr(self, request: Request) -> bytes:
         """Return what `stat` shows."""
-        return await self._safe_status(await self._current(request))
+        inode = await self._current(request)
+        if self._files.has_unseen_end(inode) and (file := self._files.of(inode)) is not None:
+            # The kernel ignores a reply that dropped pages have overtaken. Its read would then
+            # report the old end, and nobody tries again at the end of a removed file.
+            await self._files.raise_size(file)
+        return await self._safe_status(inode)
 
     async def setattr(self, request: Request) -> bytes:
         """Change the size, permissions, owner or time. That of the last read is not kept."""
@@ -352,6 +359,9 @@ class Operations:
         handle, offset, size, _, _ = wire.TRANSFER_IN.unpack_from(request.body)
         if handle in self._uncached and offset + size > self._files.usable(handle).file.editor.size:
             await self._current(request)  # the kernel asks for a newer size only in a cached read
+            file = self._files[handle].file
+            if file.is_end_unknown and file.inode.may_return and offset >= file.editor.size:
+                raise FileChanged("the file was removed, and may have had more bytes by then")
         return await self._files.read(handle, offset, size)
 
     async def lseek(self, request: Request) -> bytes:

@@ -196,6 +196,11 @@ class FileEditor:
         return self._sources.extents
 
     @property
+    def key(self) -> bytes:
+        """The file's last known key in the store; empty if that is unknown."""
+        return self._key
+
+    @property
     def size(self) -> int:
         """The size in bytes, including unpublished changes."""
         return self._layout.size
