@@ -95,7 +95,7 @@ def keys_of(client: quorate.Client, name: str) -> list[bytes]:
 @pytest.fixture
 def foreign_leases(url: str) -> None:
     if url.startswith("zookeeper:"):
-        pytest.skip("on ZooKeeper, a worker can't take an element that has a lease")
+        pytest.skip("on ZooKeeper, a worker can't attach keys to the lease of an element")
 
 
 @pytest.mark.every_engine

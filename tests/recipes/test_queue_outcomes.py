@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 
 import pytest
 from tests.engines.virtual_time import VirtualClock, run
 
+import quorate
 from quorate.errors import OutcomeUnknown
 from quorate.recipes import Queue
 
@@ -36,3 +38,14 @@ def test_a_finish_whose_answer_is_lost_is_not_reported_as_undone(monkeypatch) ->
         assert await queue.size() == 0
 
     run(body)
+
+
+@pytest.mark.parametrize(("status", "tries"), [(None, 1), (0, 1), (1, 2), ("bad input", 2)])
+def test_an_exit_with_an_error_counts_as_a_failure(status: object, tries: int) -> None:
+    with quorate.Client("memory:") as client:
+        jobs = client.queue("jobs")
+        jobs.put("job")
+        with pytest.raises(SystemExit), jobs.take():
+            sys.exit(status)
+        with jobs.take() as job:
+            assert job.tries == tries

@@ -48,6 +48,7 @@ from quorate.store.optional import read_page
 from quorate.store.types import (
     Commit,
     CommitResult,
+    Compare,
     Content,
     Delete,
     Event,
@@ -87,6 +88,8 @@ SWEPT: Final = 32
 """How many orphaned keys one commit deletes."""
 _PLACE: Final = re.compile(rb"[0-9a-f]{2}/([0-9a-f]{10,16})")
 """The end of an element's key: its priority and its number."""
+_COUNTED_PLACE: Final = re.compile(rb"[0-9a-f]{2}/[0-9]{10}")
+"""A place from ZooKeeper's counter, which starts at 0 again once the queue has been empty."""
 
 
 class Element(Hold):
@@ -212,8 +215,8 @@ class Queue:
     async def put(self, value: bytes | str, *, priority: int = PRIORITY, lease: int = 0) -> None:
         """Add an element at the end of its priority (0 to 255, 0 is taken first).
 
-        With a `lease`, the element is deleted when the lease ends. Raises LeaseNotFound if it has
-        ended.
+        With a `lease`, the element is deleted when the lease ends; on ZooKeeper, not once it was
+        set aside. Raises LeaseNotFound if it has ended.
         """
         if priority not in PRIORITIES:
             raise InvalidRequest(f"the priority must be between 0 and 255, not {priority}")
@@ -249,8 +252,7 @@ class Queue:
         try:
             yield taken.element
         except BaseException as error:
-            # A worker that was stopped says nothing about the element.
-            await self._give_back(taken, failed=isinstance(error, Exception))
+            await self._give_back(taken, failed=_is_failure(error))
             raise
         try:
             await self._finish(taken)
@@ -270,26 +272,34 @@ class Queue:
 
     async def retry(self, element: str) -> bool:
         """Requeue a set-aside element at its old position. Return False if there is none."""
-        found = await self._store.get(self._failed + element.encode())
-        if found is None:
-            return False
-        put = Put(self._elements + element.encode(), found.value, found.lease)
-        return await self._end_failure(found, (put,))
+        place = element.encode()
+        while (found := await self._store.get(self._failed + place)) is not None:
+            key = await self._unused_key(self._elements, place, found.create_revision)
+            if await self._end_failure(found, Put(key, found.value, found.lease)):
+                return True
+        return False
 
     async def delete(self, element: str) -> bool:
         """Delete an element that was set aside. Return False if there is none."""
         found = await self._store.get(self._failed + element.encode())
-        return found is not None and await self._end_failure(found, ())
+        return found is not None and await self._end_failure(found)
 
     @deprecated("use delete", category=None)
     async def drop(self, element: str) -> bool:
         """Call `delete`."""
         return await self.delete(element)
 
-    async def _end_failure(self, found: KeyValue, then: tuple[Operation, ...]) -> bool:
-        still_there = create_revision(found.key) == found.create_revision
-        result = await self._store.commit(when=[still_there], then=[Delete(found.key), *then])
-        return result.succeeded
+    async def _end_failure(self, found: KeyValue, *puts: Put) -> bool:
+        when = [create_revision(found.key) == found.create_revision]
+        when += [version(put.key) == 0 for put in puts]
+        return (await self._store.commit(when=when, then=[Delete(found.key), *puts])).succeeded
+
+    async def _unused_key(self, prefix: bytes, place: bytes, revision: int) -> bytes:
+        """Return a key at or just after a place, which does not exist and no `put` will get."""
+        while _COUNTED_PLACE.fullmatch(place) or await self._store.get(prefix + place):
+            place = place[: len(b"80/0123456789")] + b"%06x" % (revision % 16**6)
+            revision += 1
+        return prefix + place
 
     async def _take(self, timeout: float | None) -> _Taken:  # noqa: ASYNC109  as with a lock
         until = deadline(timeout)
@@ -394,11 +404,11 @@ class Queue:
     async def _with_value(self, taken: _Taken) -> _Taken | None:
         """Read the value of an element, where the commit that took it could not."""
         try:
-            found = await self._store.get(taken.item.key)
+            found = await self._read_again(taken.item)
         except BaseException:
             await self._give_back(taken, failed=False)
             raise
-        if found is None or found.create_revision != taken.item.create_revision:
+        if found is None:
             await self._give_back(taken, failed=False)
             return None
         taken.element.value = found.value
@@ -567,7 +577,8 @@ class Queue:
                         read = result.results[-1] if result.succeeded else None
                         full = read if isinstance(read, KeyValue) else item
                         element = Element(full.value, claim, token, lease, tries[item.key] + 1)
-                        return _Taken(full, element, has_value=full is read or bool(item.value))
+                        is_sure = bool(item.value and self._still_there(item))
+                        return _Taken(full, element, has_value=full is read or is_sure)
                     result = result.results[0] if result.results else result
             except OutcomeUnknown as error:
                 if not lease.proven:
@@ -600,7 +611,7 @@ class Queue:
             claim = self._claim_of(item.key)
             still_free = (
                 version(claim) == 0,
-                create_revision(item.key) == item.create_revision,
+                *self._still_there(item),
                 # Else it has failed meanwhile, and its backoff has begun.
                 version(claim + COUNT) == tries[item.key],
             )
@@ -611,6 +622,17 @@ class Queue:
             attempt = (Commit(still_free, (*take, *waited, *read), attempt),)
         return attempt[0]
 
+    def _still_there(self, item: KeyValue) -> list[Compare]:
+        """Return the condition that an element exists. Without one, the caller has to read it."""
+        if item.lease and not self._store.capabilities.foreign_leases:
+            return []
+        return [create_revision(item.key) == item.create_revision]
+
+    async def _read_again(self, item: KeyValue) -> KeyValue | None:
+        """Return an element with its value; None if it is gone, or another one has its key."""
+        found = await self._store.get(item.key)
+        return found if found and found.create_revision == item.create_revision else None
+
     def _lease_of(self, item: KeyValue) -> int:
         """Return the lease for the keys that belong to an element."""
         return item.lease if self._shares_leases else 0
@@ -618,18 +640,22 @@ class Queue:
     async def _set_aside(self, item: KeyValue, tries: int) -> None:
         claim = self._claim_of(item.key)
         place = item.key.removeprefix(self._elements)
-        found = await self._store.get(item.key) or item  # the scan has left out the value
+        if (found := await self._read_again(item)) is None:  # the scan has left out the value
+            return
+        key = await self._unused_key(self._failed, place, item.create_revision)
+        lease = item.lease if self._store.capabilities.foreign_leases else 0
         await self._store.commit(
             when=[
                 version(claim) == 0,
                 version(claim + COUNT) == tries,
-                create_revision(item.key) == item.create_revision,
+                version(key) == 0,
+                *self._still_there(item),
             ],
             then=[
                 Delete(item.key),
                 Delete(claim + COUNT),
                 Delete(claim + DUE),
-                Put(self._failed + place, found.value, item.lease),
+                Put(key, found.value, lease),
             ],
         )
 
@@ -641,7 +667,10 @@ class Queue:
 
     async def _finish(self, taken: _Taken) -> None:
         element, claim = taken.element, taken.element.key
-        ending = [Delete(claim), Delete(claim + COUNT), Delete(taken.item.key)]
+        ending = [Delete(claim), Delete(claim + COUNT)]
+        may_repeat = _COUNTED_PLACE.fullmatch(claim.removeprefix(self._claims))
+        if not may_repeat or await self._read_again(taken.item):
+            ending.append(Delete(taken.item.key))
         sent_before = False
         while True:
             try:
@@ -702,8 +731,8 @@ class Queue:
                 factor = backoffs.backoff(1, BACKOFF_FACTOR_MAX, tries - 2)
                 due = b"%d %d" % (self._clock.wall(), self._backoff * factor * SECOND)
                 then.append(Put(claim + DUE, due, self._lease_of(item)))
-            exists = create_revision(item.key) == item.create_revision
-            if (await self._store.commit(when=[still_mine, exists], then=then)).succeeded:
+            when = [still_mine, *self._still_there(item)]
+            if (await self._store.commit(when=when, then=then)).succeeded:
                 return
         elif 1 < tries <= self._tries:
             with suppress(LeaseNotFound):  # the element has ended, and its count with it
@@ -723,3 +752,8 @@ class Queue:
 
     def _claim_of(self, element: bytes) -> bytes:
         return self._claims + element.removeprefix(self._elements)
+
+
+def _is_failure(error: BaseException) -> bool:
+    """Return False if the worker was only stopped, which says nothing about the element."""
+    return bool(error.code) if isinstance(error, SystemExit) else isinstance(error, Exception)
