@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import hashlib
+import random
 from collections.abc import Iterator
 from pathlib import Path
 from typing import cast
@@ -16,7 +17,8 @@ import quorate
 from quorate.codecs.zookeeper import records
 from quorate.codecs.zookeeper.records import ANY_VERSION, Acl, CreateMode, Operation
 from quorate.engines.zookeeper import ZooKeeperStore
-from quorate.engines.zookeeper.connection import Request
+from quorate.engines.zookeeper.connection import Connection, Request
+from quorate.engines.zookeeper.tree import DIRECTORY
 from quorate.errors import (
     InvalidRequest,
     LimitExceeded,
@@ -25,7 +27,7 @@ from quorate.errors import (
     UnsupportedByEngine,
 )
 from quorate.store.compare import create_revision, version
-from quorate.store.types import Delete, Put, Range, WatchRequest, prefix_end, prefix_range
+from quorate.store.types import Content, Delete, Put, Range, WatchRequest, prefix_end, prefix_range
 
 from .certificates import certificate
 from .zookeeper_servers import HOW_TO_GET, ZooKeeperServers, installed
@@ -90,6 +92,61 @@ def test_a_read_that_close_overtakes_raises_unavailable(server: ZooKeeperServers
             await reading
 
     asyncio.run(body())
+
+
+@pytest.mark.slow
+def test_a_page_is_the_beginning_of_its_range(server: ZooKeeperServers) -> None:
+    async def body() -> None:
+        store, chance = ZooKeeperStore(server.addresses, "/pages"), random.Random(1)
+        names = [b"a", b"a!", b"a0", b"b", b"", b"%", b".", b"\xff", "é".encode()]
+
+        def key() -> bytes:
+            return b"/".join(chance.choices(names, k=chance.randint(1, 3))) + b"/k"
+
+        # Some values are as long as the mark of a directory, and some directories are empty.
+        kept = {key(): b"v" * chance.choice([1, len(DIRECTORY)]) for _ in range(80)}
+        for each, value in kept.items():
+            await store.put(each, value)
+        for each in chance.sample(list(kept), 30):
+            await store.delete(each)
+            del kept[each]
+        for _ in range(150):
+            start, end = sorted([key(), key()])
+            start, end = chance.choice([(start, end), (start[:1], b""), (start[:-1], end)])
+            limit, content = chance.randint(1, 12), chance.choice([Content.FULL, Content.KEYS])
+            page = await store.page(Range(start, end, limit, content=content))
+            expected = sorted(each for each in kept if start <= each and (not end or each < end))
+            assert [item.key for item in page.items] == expected[:limit]
+            assert page.more == (len(expected) > limit)
+        await store.close()
+
+    asyncio.run(body())
+
+
+@pytest.mark.slow
+def test_a_worker_does_not_read_each_job_of_a_backlog(
+    server: ZooKeeperServers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def body() -> None:
+        async with quorate.AsyncClient(server.url) as client:
+            jobs = client.queue("backlog")
+            await asyncio.gather(*(jobs.put("job") for _ in range(1000)))
+            sent, send = [], Connection.send
+            monkeypatch.setattr(Connection, "send", lambda *call: sent.append(0) or send(*call))
+            async with jobs.take():
+                assert len(sent) < 200
+
+    asyncio.run(body())
+
+
+def test_a_client_says_once_that_the_server_has_cut_a_ttl(
+    server: ZooKeeperServers, caplog: pytest.LogCaptureFixture
+) -> None:
+    with quorate.Client(server.url) as client:
+        assert client.kv.grant(7.3).ttl >= 7.3
+        assert "maxSessionTimeout" not in caplog.text
+        assert client.kv.grant(300).ttl == client.kv.grant(400).ttl < 300
+        assert caplog.text.count("maxSessionTimeout") == 1
 
 
 def test_a_commit_can_depend_on_absent_keys(server: ZooKeeperServers) -> None:

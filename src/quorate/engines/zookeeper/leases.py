@@ -7,6 +7,7 @@ the leader surely knows by then: what the client sent half a tick before it.
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from typing import Final
 
@@ -19,6 +20,7 @@ from quorate.errors import LeaseNotFound
 from quorate.runtime.ports import Clock
 from quorate.store.types import Grant
 
+logger: Final = logging.getLogger("quorate.client")
 SECOND: Final = 1_000_000_000
 TICKS_PER_SHORTEST_SESSION: Final = 2
 """The shortest session that servers grant by default, in ticks."""
@@ -70,6 +72,7 @@ class LeaseSessions:
         self._timeout = timeout
         self._clock = servers.ports.clock
         self._lag: float | None = None
+        self._has_warned = False
         self._leases: dict[int, LeaseSession] = {}
 
     @property
@@ -85,6 +88,14 @@ class LeaseSessions:
         session = await self._begin(max(int(wanted * 1000) + 1, 1))
         lease = LeaseSession(session, self._clock, lag, begun)
         self._leases[lease.id] = lease
+        if lease.ttl < ttl and not self._has_warned:
+            self._has_warned = True
+            logger.warning(
+                "ZooKeeper granted a ttl of %g s instead of %g s: for longer ones, raise "
+                "maxSessionTimeout on its servers",
+                lease.ttl,
+                ttl,
+            )
         return Grant(lease.id, lease.ttl)
 
     async def keep_alive(self, lease: int) -> float:

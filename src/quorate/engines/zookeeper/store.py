@@ -255,7 +255,19 @@ class ZooKeeperStore:
     async def range(
         self, query: Range, *, consistency: ReadConsistency = ReadConsistency.LINEARIZABLE
     ) -> RangeResult:
-        """Return a range: all of it, or the first `query.limit` keys."""
+        """Return a range: all of it, or the first `query.limit` keys. It reads all, to count."""
+        return await self._range(query, consistency)
+
+    async def page(self, query: Range) -> RangeResult:
+        """Return one page of a range, without counting the rest: see `quorate.store.read_page`."""
+        is_plain = query == Range(query.start, query.end, query.limit, content=query.content)
+        is_first = is_plain and query.limit > 0 and query.content is not Content.COUNT
+        enough = query.limit + 1 if is_first else 0
+        return await self._range(query, ReadConsistency.LINEARIZABLE, enough)
+
+    async def _range(
+        self, query: Range, consistency: ReadConsistency, enough: int = 0
+    ) -> RangeResult:
         self._check_open()
         if query.revision:
             raise unsupported("keeps no past revisions: read the current values")
@@ -267,7 +279,7 @@ class ZooKeeperStore:
                 (), 0, (await self._tree.read_nodes((), self._first(consistency)))[1]
             )
         snapshot = await self._tree.snapshot(
-            query.start, query.end, operation_for(query), self._first(consistency)
+            query.start, query.end, operation_for(query), self._first(consistency), enough=enough
         )
         return page_of(snapshot, query)
 

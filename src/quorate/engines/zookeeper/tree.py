@@ -81,6 +81,17 @@ class Paths:
         key = b"/".join(b"" if name == _EMPTY else unquote_to_bytes(name) for name in names)
         return key if self.of(key) == path else None
 
+    def keys_below(self, directory: str, names: Sequence[str]) -> list[tuple[bytes, str]]:
+        """Return the key and the path of each child of a directory that has a key."""
+        above = directory.rstrip(_ROOT) + _ROOT
+        # A directory may have very many, and names without an escape need no decoding.
+        stem = None if directory == self.root else self.key(directory)
+        keys = (
+            self.key(above + name) if stem is None or "%" in name else stem + b"/" + name.encode()
+            for name in names
+        )
+        return [(k, above + name) for k, name in zip(keys, names, strict=True) if k is not None]
+
     def ancestors(self, path: str) -> list[str]:
         """Return the directories above a path, the topmost first."""
         names = path.split(_ROOT)
@@ -158,14 +169,23 @@ class Tree:
         return [_found(reply) for reply in replies[1:]], replies[0].zxid
 
     async def snapshot(
-        self, start: bytes, end: bytes, reading: Operation, first: Operation = Operation.SYNC
+        self,
+        start: bytes,
+        end: bytes,
+        reading: Operation,
+        first: Operation = Operation.SYNC,
+        *,
+        enough: int = 0,
     ) -> TreeSnapshot:
-        """Read the keys of a range. `reading` is `GET_DATA`, or `EXISTS` to skip the values."""
+        """Read the keys of a range. `reading` is `GET_DATA`, or `EXISTS` to skip the values.
+
+        With `enough`, only so many of the first keys are sure to be in the result.
+        """
         if end == start + b"\x00":
             return await self._one(start, first)
         for _ in range(ROUNDS_MAX):
             walk = _Walk(self._session, self._paths, self._timeout, start, end, reading)
-            snapshot = await walk.walk(self._begin(first))
+            snapshot = await walk.walk(self._begin(first), enough)
             if snapshot is not None:
                 return snapshot
         raise Unavailable(
@@ -194,7 +214,7 @@ class Tree:
 
 
 class _Walk:
-    """One walk through a part of the tree, level by level."""
+    """One walk through a part of the tree, lowest keys first."""
 
     def __init__(
         self,
@@ -214,29 +234,40 @@ class _Walk:
         self._revision = 0
         self._newest = 0
         self._nodes: list[Node] = []
+        self._unread: list[tuple[bytes, str]] = []
+        """The keys and paths that were listed, in order. All keys under one are higher than it."""
 
-    async def walk(self, begin: Request) -> TreeSnapshot | None:
+    async def walk(self, begin: Request, enough: int) -> TreeSnapshot | None:
         """Return the snapshot; None if something changed meanwhile."""
         top = common_directory(self._paths, self._start, self._end)
         began, *found = await self._session.ask([begin, *_looks_above(top)], self._timeout)
         self._revision = began.zxid
         self._newest = _last_change(found)
         directories = [] if found[0].code == Code.NO_NODE else [top]
-        while directories:
-            requests = [Request(Operation.GET_CHILDREN, records.read(at)) for at in directories]
-            replies = await self._session.ask(requests, self._timeout)
-            children = self._children(directories, replies)
-            if children is None:
-                return None
-            deeper = await self._read(children)
-            if deeper is None:
+        read = 0
+        while await self._list(directories):
+            if self._has(enough):
+                if not await self._drop_directories():
+                    return None
+                if self._has(enough):
+                    return TreeSnapshot(self._revision, tuple(self._nodes), self._newest)
+            # The steps grow, so that many empty directories cost few round trips.
+            count = max(enough, read) if enough else len(self._unread)
+            some, self._unread = self._unread[:count], self._unread[count:]
+            read += len(some)
+            if (deeper := await self._read(some)) is None:
                 return None
             directories = deeper
-        keys = await self._without_directories()
-        return None if keys is None else TreeSnapshot(self._revision, keys, self._newest)
+        return None
 
-    async def _without_directories(self) -> tuple[Node, ...] | None:
-        """Return the keys' nodes, sorted. Reads the data of those that may be directories."""
+    def _has(self, enough: int) -> bool:
+        """Return whether so many nodes are lower than all that are unread, or none is unread."""
+        if not self._unread:
+            return True
+        return 0 < enough <= sum(node.key < self._unread[0][0] for node in self._nodes)
+
+    async def _drop_directories(self) -> bool:
+        """Sort the nodes, and keep those that are keys. Return False if one has changed."""
         nodes = sorted(self._nodes)
         if self._reading is Operation.EXISTS:
             unsure = [self._paths.of(node.key) for node in nodes if _may_be_directory(node)]
@@ -247,34 +278,35 @@ class _Walk:
                 if _may_be_directory(node):
                     found = read[self._paths.of(node.key)]
                     if found is None or found.stat.modified > self._revision:
-                        return None
+                        return False
                     nodes[place] = Node(node.key, *found)
-        return tuple(node for node in nodes if node.value != DIRECTORY)
+        self._nodes = [node for node in nodes if node.value != DIRECTORY]
+        return True
 
-    def _children(self, directories: list[str], replies: list[Reply]) -> list[str] | None:
-        paths: list[str] = []
+    async def _list(self, directories: list[str]) -> bool:
+        """Note the children that may have keys of the range. Return False if they have changed."""
+        requests = [Request(Operation.GET_CHILDREN, records.read(at)) for at in directories]
+        replies = await self._session.ask(requests, self._timeout) if requests else []
         for directory, reply in zip(directories, replies, strict=True):
             if reply.code == Code.NO_NODE:
-                return None
+                return False
             _check(reply)
             names = reply.reader.texts()
             changed = records.stat(reply.reader).children_modified
             if changed > self._revision:
-                return None
+                return False
             self._newest = max(self._newest, changed)
-            prefix = directory.rstrip("/")
-            paths += [f"{prefix}/{name}" for name in names]
-        return [path for path in paths if self._may_have_keys(path)]
+            children = self._paths.keys_below(directory, names)
+            self._unread += [each for each in children if self._may_have_keys(each[0])]
+        self._unread.sort()
+        return True
 
-    async def _read(self, paths: list[str]) -> list[str] | None:
+    async def _read(self, some: list[tuple[bytes, str]]) -> list[str] | None:
         """Read these nodes and keep the keys among them; return the nodes that have children."""
-        if not paths:
-            return []
-        requests = [Request(self._reading, records.read(path)) for path in paths]
+        requests = [Request(self._reading, records.read(path)) for _, path in some]
+        replies = await self._session.ask(requests, self._timeout)
         deeper: list[str] = []
-        for path, reply in zip(
-            paths, await self._session.ask(requests, self._timeout), strict=True
-        ):
+        for (key, path), reply in zip(some, replies, strict=True):
             if reply.code == Code.NO_NODE:
                 return None
             found = _found(reply, self._reading)
@@ -284,22 +316,19 @@ class _Walk:
             if changed > self._revision:
                 return None
             self._newest = max(self._newest, changed)
-            key = self._paths.key(path)
-            assert key is not None
             if self._is_within(key):
                 self._nodes.append(Node(key, data, stat))
             if stat.children:
                 deeper.append(path)
         return deeper
 
-    def _may_have_keys(self, path: str) -> bool:
-        """Return True if a path is a key of the range, or may have some under it."""
-        key = self._paths.key(path)
-        if key is None:
-            return False
+    def _may_have_keys(self, key: bytes) -> bool:
+        """Return True if a key is in the range, or may have some of the range under it."""
+        if self._is_within(key):
+            return True
         below = key + b"/"
         after_start = not prefix_end(below) or prefix_end(below) > self._start
-        return self._is_within(key) or (after_start and (not self._end or below < self._end))
+        return after_start and (not self._end or below < self._end)
 
     def _is_within(self, key: bytes) -> bool:
         return key >= self._start and (not self._end or key < self._end)
@@ -319,7 +348,7 @@ def common_directory(paths: Paths, start: bytes, end: bytes) -> str:
 
 
 def _may_be_directory(node: Node) -> bool:
-    return node.stat.size == len(DIRECTORY)
+    return node.stat.size == len(DIRECTORY) and not node.value
 
 
 def _looks_above(path: str) -> list[Request]:
