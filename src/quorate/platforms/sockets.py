@@ -102,6 +102,17 @@ def progress_of(one: socket.socket) -> Progress | None:
     return Progress(taken, bool(unacknowledged or unsent))
 
 
+def bytes_taken(descriptor: int) -> int:
+    """Return how many bytes the other machine has taken. 0 unless this is open TCP on Linux."""
+    if sys.platform != "linux" or descriptor < 0:
+        return 0
+    one = socket.socket(fileno=descriptor)
+    try:
+        return progress.taken if (progress := progress_of(one)) else 0
+    finally:
+        one.detach()
+
+
 def readable_within(descriptor: int) -> Callable[[float], object]:
     """Return a function that waits at most so many milliseconds for a socket to become readable.
 

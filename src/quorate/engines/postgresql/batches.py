@@ -32,13 +32,15 @@ from quorate.errors import (
     QuorateError,
     Unavailable,
 )
-from quorate.runtime.concurrency.tasks import TaskScope
+from quorate.runtime.concurrency.tasks import TaskScope, wait_for_one
 
 BATCH_CALLS: Final = 256
 BATCH_BYTES: Final = 1024 * 1024
 """Other clients wait while a batch of writes runs, so it is limited. A larger call goes alone."""
 PAUSES: Final = (0.0, 0.02, 0.05, 0.1, 0.2, 0.4)
 """The seconds before each further attempt. The last one repeats."""
+OVERTAKE_SECONDS: Final = 0.25
+"""For so long an urgent call waits behind a transfer, before it takes a connection of its own."""
 SESSION_SECONDS: Final = 300.0
 """Half of the time for which the store keeps the session of a batch that it has run."""
 ASK_TIME: Final = b"SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint"
@@ -89,22 +91,39 @@ class Batcher(abc.ABC):
         self._upkeep: asyncio.TimerHandle | None = None
         self._upkeep_at = math.inf
         self._trouble = ""
+        self._bypass: Batcher | None = None
 
     async def ask(self, request: bytes, seconds: float) -> Answer:
         """Return the answer to a request.
 
         Raises Unavailable or OutcomeUnknown after so many seconds, and the errors of a login.
         """
-        call = Call(request, self._loop.create_future())
-        self._waiting.append(call)
-        self._wake.set()
-        if self._task is None or self._task.done():
-            self._task = self._scope.spawn(self._serve(), name="postgresql-batches")
+        call = self._add(request, self._loop.create_future())
         timer = self._loop.call_later(seconds, self._give_up, call)
         try:
             return await call.answer
         finally:
             timer.cancel()
+
+    async def ask_urgently(self, request: bytes, seconds: float) -> Answer:
+        """Like `ask`, for a request that may run twice and must not wait for a large transfer."""
+        call = self._add(request, self._loop.create_future())
+        timer = self._loop.call_later(seconds, self._give_up, call)
+        try:
+            while True:
+                await wait_for_one(OVERTAKE_SECONDS, call.answer)
+                if call.answer.done():
+                    if self._bypass is not None:
+                        self._bypass._disconnect_if_idle()  # noqa: SLF001  of this class
+                    break
+                if self._connection is not None and self._connection.is_transferring:
+                    self._bypass = self._bypass or type(self)(self._servers, self._scope)
+                    self._bypass._add(request, call.answer)  # noqa: SLF001  of this class
+                    break
+            return await call.answer
+        finally:
+            timer.cancel()
+            call.answer.cancel()
 
     def close(self) -> None:
         """Fail all calls, and close the connection. The scope ends the task."""
@@ -114,10 +133,23 @@ class Batcher(abc.ABC):
             self._upkeep.cancel()
         if self._connection is not None:
             self._connection.close()
+        if self._bypass is not None:
+            self._bypass.close()
 
     @abc.abstractmethod
     async def _exchange(self, connection: Connection, patience: float) -> Sequence[Answer]:
         """Send the batch, and return the answers of its first calls."""
+
+    def _add(self, request: bytes, answer: asyncio.Future[Answer]) -> Call:
+        self._waiting.append(call := Call(request, answer))
+        self._wake.set()
+        if self._task is None or self._task.done():
+            self._task = self._scope.spawn(self._serve(), name="postgresql-batches")
+        return call
+
+    def _disconnect_if_idle(self) -> None:
+        if self._connection is not None and not self._batch and not self._waiting:
+            self._connection.close()
 
     def _give_up(self, call: Call) -> None:
         servers = self._servers

@@ -17,11 +17,13 @@ import psycopg
 from psycopg import pq
 from psycopg.pq.abc import PGresult
 
-from quorate.platforms.sockets import readable_within
+from quorate.platforms.sockets import bytes_taken, readable_within
 from quorate.platforms.watched_sockets import on_watching_loop, watch
 
 CONNECT_SECONDS_MIN: Final = 2
 """The shortest `connect_timeout` that libpq takes."""
+LARGE_BYTES: Final = 16 * 1024
+"""A larger script may still be on its way after the kernel has taken it."""
 _IS_FULL: Final = re.compile("too many (clients|connections)|remaining connection slots")
 _KEEPS_OUT: Final = re.compile(
     r'permission denied for database|not permitted to log in|pg_hba\.conf|" does not exist'
@@ -65,6 +67,9 @@ class Connection:
         self._answered: asyncio.Future[None] | None = None
         self._silence: asyncio.TimerHandle | None = None
         self._heard_at = 0.0
+        self._taken = 0
+        self.is_transferring = False
+        """Whether the running script is large, or a part of its answer has come."""
         self.is_open = True
         self.is_direct = False
         """Whether no pooler is in between."""
@@ -109,7 +114,7 @@ class Connection:
         if not self.is_open:
             raise ConnectionFailedError("the connection has ended")
         self._answered = answered = self._loop.create_future()
-        self._heard_at = self._loop.time()
+        self._heard_at, self.is_transferring = self._loop.time(), len(script) > LARGE_BYTES
         self._silence = self._loop.call_later(patience, self._check_silence, patience)
         try:
             self._send(script)
@@ -123,7 +128,7 @@ class Connection:
             raise
         finally:
             self._silence.cancel()
-            self._answered, self._results = None, []
+            self._answered, self._results, self.is_transferring = None, [], False
 
     def close(self, reason: str = "the connection was closed") -> None:
         """End the connection at once."""
@@ -170,6 +175,7 @@ class Connection:
             ]
             self.close(_message_of(last_words[0]) if last_words else _first_line(error))
             return
+        self.is_transferring = answered is not None and not answered.done()
         while (notification := libpq.notifies()) is not None:
             if self.on_notification is not None:
                 self.on_notification(notification.extra)
@@ -184,6 +190,10 @@ class Connection:
         # calls a reader only once, which may get no further than the server's last message.
         if self.is_open and readable_within(self._socket.descriptor)(0):
             self._read()
+        if self.is_open and self.is_transferring:
+            before, self._taken = self._taken, bytes_taken(self._socket.descriptor)
+            if self._taken > before:
+                self._heard_at = self._loop.time()
         left = self._heard_at + patience - self._loop.time()
         if left > 0.001:
             self._silence = self._loop.call_later(left, self._check_silence, patience)

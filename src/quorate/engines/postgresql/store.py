@@ -128,7 +128,8 @@ class PostgreSqlStore:
     ) -> KeyValue | None:
         """Return the key's version, now or at `revision`; None when it is absent."""
         query = check_request(Get(key, revision), LIMITS)
-        found = await (self._ask(query) if key == OWNERSHIP else self._read(query))
+        # Renewals wait for the seal.
+        found = await (self._ask(query, is_urgent=True) if key == OWNERSHIP else self._read(query))
         assert found is None or isinstance(found, KeyValue)
         return found
 
@@ -260,9 +261,10 @@ class PostgreSqlStore:
         await self._seal.before(writes=False)
         return await self._ask(query)
 
-    async def _ask(self, query: msgspec.Struct) -> Answer:
+    async def _ask(self, query: msgspec.Struct, *, is_urgent: bool = False) -> Answer:
         self._check_open()
-        answer = await self._reads.ask(encode(query), self._timeout)
+        ask = self._reads.ask_urgently if is_urgent else self._reads.ask
+        answer = await ask(encode(query), self._timeout)
         if isinstance(answer, Refusal):
             raise error_of(answer)
         return answer
@@ -277,11 +279,12 @@ class PostgreSqlStore:
     async def _send(self, command: msgspec.Struct) -> Answer:
         deadline = self._loop.time() + self._timeout
         request = encode(command)
+        ask = self._writes.ask_urgently if isinstance(command, RenewLease) else self._writes.ask
         if self._watches.unplaced:
             await self._let_watches_begin(deadline)
         while True:
             self._check_open()
-            answer = await self._writes.ask(request, deadline - self._loop.time())
+            answer = await ask(request, deadline - self._loop.time())
             if not isinstance(answer, Refusal):
                 return answer
             if answer.reason != "wait":

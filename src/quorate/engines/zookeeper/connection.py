@@ -30,13 +30,16 @@ from quorate.errors import (
     Unauthenticated,
     UnsupportedByEngine,
 )
-from quorate.runtime.concurrency.tasks import resolve, shielded
+from quorate.platforms.sockets import bytes_taken
+from quorate.runtime.concurrency.tasks import resolve, shielded, wait_for_one
 
 HEADER_BYTES: Final = 8
 """The number and the operation of a request."""
 _LENGTH_BYTES: Final = 4
 _FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 """More than any ZooKeeper server sends."""
+_TRANSFER_BYTES: Final = 8 * 1024
+"""Less is no sign of a large transfer: the kernel of a frozen server still takes small requests."""
 
 
 class Request(NamedTuple):
@@ -75,6 +78,7 @@ class Connection(asyncio.Protocol):
         self._pings: deque[asyncio.Future[None]] = deque()
         self._authentication: asyncio.Future[int] = loop.create_future()
         self._xid = 0
+        self._received_bytes = 0
         self.zxid = 0
         """The last transaction that the server has applied, as far as is known."""
         self.ended = False
@@ -88,6 +92,7 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Split the received data into frames, and handle each."""
         self._received += data
+        self._received_bytes += len(data)
         start = 0
         while len(self._received) - start >= _LENGTH_BYTES and not self.ended:
             body = start + _LENGTH_BYTES
@@ -156,6 +161,17 @@ class Connection(asyncio.Protocol):
         self._pings.append(future)
         return future
 
+    async def wait(self, answer: asyncio.Future[Any], patience: float) -> None:
+        """Wait for an answer. Raises TimeoutError after `patience` seconds without a transfer."""
+        while True:
+            before = self._moved_bytes()
+            await wait_for_one(patience, answer)
+            if answer.done():
+                return
+            if self._moved_bytes() - before < _TRANSFER_BYTES:
+                raise TimeoutError
+            self.ping()  # else the session would expire while its client only receives
+
     def abort(self) -> None:
         """Drop the connection."""
         if self._transport is not None:
@@ -166,6 +182,10 @@ class Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
             await self._gone.wait()
+
+    def _moved_bytes(self) -> int:
+        opened = self._transport.get_extra_info("socket") if self._transport else None
+        return self._received_bytes + (bytes_taken(opened.fileno()) if opened else 0)
 
     def _send(self, xid: int, request: Request) -> None:
         self._write(integer(xid) + integer(request.operation) + request.body)

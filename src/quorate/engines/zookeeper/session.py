@@ -148,9 +148,10 @@ class Session:
         while True:
             connection = await self.connect(deadline)
             try:
-                patience = self._attempt_seconds(len(requests))
-                async with asyncio.timeout_at(min(deadline, loop.time() + patience)):
+                async with asyncio.timeout_at(deadline):
                     answers = [connection.send(self._adapted(request)) for request in requests]
+                    if answers:
+                        await connection.wait(answers[-1], self._attempt_seconds(len(requests)))
                     replies = [await answer for answer in answers]
             except TimeoutError:
                 connection.abort()
@@ -347,8 +348,9 @@ def _is_throttled(replies: Sequence[Reply], deadline: float) -> bool:
 
 async def _ping_or_abort(connection: Connection, seconds: float) -> None:
     try:
-        async with asyncio.timeout(seconds):
-            await connection.ping()
+        answer = connection.ping()
+        await connection.wait(answer, seconds)
+        await answer
     except TimeoutError:
         connection.abort()
     except ConnectionLost:
