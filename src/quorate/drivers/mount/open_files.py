@@ -51,6 +51,8 @@ from quorate.files.entries import Entry, identity_of, key_of, top_in
 
 RETRY_SECONDS: Final = 5.0
 """How long to wait before the changes of a file are sent again."""
+WATCH_LAG_SECONDS: Final = 2.0
+"""How long to wait for a watch's report of a removal that a read has noticed already."""
 QUEUED_SECONDS: Final = 0.25
 """For so long after a commit got no answer, those of the same file fail at once. The kernel passes
 on one fsync of a file at a time, and each would wait for the whole timeout."""
@@ -89,6 +91,8 @@ class OpenFile:
         """Whether its only change is a new size, which came after another client had removed it."""
         self.is_end_unknown = False
         """Whether its removal was noticed too late to find its last version."""
+        self.has_left = asyncio.Event()
+        """Set when a watch reports that it has left the name under which it was last found."""
         self.is_time_shown = False
         """Whether programs may have seen the times of the last write. Then these must stay."""
         self.is_time_set = False
@@ -537,6 +541,8 @@ class OpenFiles:
                 self._inodes.saw(inode, last or inode.found, tick)
                 self._inodes.remove(inode)
             return
+        if found.revision > inode.found.revision or inode.path != file.editor.path:
+            file.has_left.clear()
         if inode.changed_at <= tick and inode.path != file.editor.path:
             self._inodes.place(inode, None, file.editor.path)
         self._inodes.saw(inode, found, tick)
@@ -546,15 +552,18 @@ class OpenFiles:
         inode, store = file.inode, self._access.tree.store
         above = inode.parent
         key = file.editor.key if above is None else key_of(above.found.entry.id, inode.names[-1])
-        if key and store.capabilities.past_revisions:
-            try:
-                # The right to a key ends with its directory. Then only `left_name` can tell.
-                with suppress(PermissionDenied):
-                    async with asyncio.timeout(self._access.router.timeout):
-                        return await last_version(store, key, inode.found)
-            except TimeoutError as trouble:
-                raise Unavailable(f"no answer about the end of {shown(inode.path)}") from trouble
-        return inode.found
+        if not key or not store.capabilities.past_revisions:
+            return inode.found
+        try:
+            async with asyncio.timeout(self._access.router.timeout):
+                return await last_version(store, key, inode.found)
+        except TimeoutError as trouble:
+            raise Unavailable(f"no answer about the end of {shown(inode.path)}") from trouble
+        except PermissionDenied:
+            # The right to a key ends with its directory. Then only a running watch can tell.
+            with suppress(TimeoutError):
+                await asyncio.wait_for(file.has_left.wait(), WATCH_LAG_SECONDS)
+            return inode.found if file.has_left.is_set() else None
 
     def left_name(self, last: Found) -> None:
         """Follow an open file that had this version when it was renamed, replaced or removed.
@@ -575,6 +584,7 @@ class OpenFiles:
                 if last.revision > inode.found.revision:
                     self._inodes.saw(inode, last, self._inodes.tick)
                 inode.fresh_until = 0.0
+                file.has_left.set()
                 self._start(follow(file))
 
     async def show_newer(self, file: OpenFile) -> None:
