@@ -105,6 +105,11 @@ class SyncFileEditor(FileWriterBody, Blocking[FileEditor]):
         self._wrapped: FileEditor = wrapped
 
     @property
+    def key(self) -> bytes:
+        """The file's last known key in the store; empty if that is unknown."""
+        return self._wrapped.key
+
+    @property
     def size(self) -> int:
         """The size in bytes, including unpublished changes."""
         return self._wrapped.size

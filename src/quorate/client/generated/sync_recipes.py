@@ -223,8 +223,8 @@ class SyncQueue(Blocking[Queue]):
     def put(self, value: bytes | str, *, priority: int = PRIORITY, lease: int = 0) -> None:
         """Add an element at the end of its priority (0 to 255, 0 is taken first).
 
-        With a `lease`, the element is deleted when the lease ends. Raises LeaseNotFound if it has
-        ended.
+        With a `lease`, the element is deleted when the lease ends; on ZooKeeper, not once it was
+        set aside. Raises LeaseNotFound if it has ended.
         """
         self._portal.call(
             lambda: self._wrapped.put(value, priority=priority, lease=lease), goes_on=True
