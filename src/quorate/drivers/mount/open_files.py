@@ -48,6 +48,7 @@ from quorate.files.client.locks import FencedTree
 from quorate.files.client.tree import Found, Path, shown
 from quorate.files.client.upload import PermitEnded
 from quorate.files.entries import Entry, identity_of, key_of, top_in
+from quorate.runtime.concurrency.stopping import stopping_after
 
 RETRY_SECONDS: Final = 5.0
 """How long to wait before the changes of a file are sent again."""
@@ -561,8 +562,8 @@ class OpenFiles:
             raise Unavailable(f"no answer about the end of {shown(inode.path)}") from trouble
         except PermissionDenied:
             # The right to a key ends with its directory. Then only a running watch can tell.
-            with suppress(TimeoutError):
-                await asyncio.wait_for(file.has_left.wait(), WATCH_LAG_SECONDS)
+            async with stopping_after(WATCH_LAG_SECONDS):
+                await file.has_left.wait()
             return inode.found if file.has_left.is_set() else None
 
     def left_name(self, last: Found) -> None:
