@@ -597,3 +597,30 @@ def never_run() -> None: ...
 def test_a_wait_that_times_out_says_that_no_worker_runs() -> None:
     with quorate.Client("memory:") as client, pytest.raises(TimeoutError, match="has no worker"):
         client.tasks.start(never_run).result(timeout=0)
+
+
+@in_world
+async def test_a_worker_that_is_back_before_its_key_has_ended_stays_back(world) -> None:
+    await world.tasks.limit("default", concurrency=1)
+    worker = world.worker()
+    await asyncio.sleep(1)
+    worker._keeper._give_up_all()  # as after an outage, in which the store's leases stood still
+    await asyncio.sleep(1)
+    assert await (await world.tasks.start(sleeps, 30)).result(timeout=100) == 1
+
+
+@in_world
+async def test_a_task_runs_again_if_a_failover_has_lost_its_end(world) -> None:
+    worker, store = world.worker(), world.client.store
+    handle, neighbour = await world.tasks.start(sleeps, 2), await world.tasks.start(sleeps, 100)
+    await asyncio.sleep(1)
+    before = {each.key: each async for each in world.client.kv.items(prefix="quorate.tasks/")}
+    assert await handle.result() == 1
+    for key in set(await world.keys()) - set(before):
+        await store.delete(key)
+    for each in before.values():
+        if await store.get(each.key) is None and not each.lease:
+            await store.put(each.key, each.value)
+    worker._keeper._give_up_all()  # as when it notices that revisions are gone
+    assert await handle.result(timeout=60) == 2
+    assert await neighbour.result() == 1

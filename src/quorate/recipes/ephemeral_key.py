@@ -96,7 +96,7 @@ class EphemeralKey:
         if not self._store.capabilities.lease_changes:
             return await self.restore(value)
         self.release()
-        return await self._write(value)
+        return await self._write(value, may_exist=True)
 
     async def wait_lost(self) -> None:
         """Wait until the key may be gone."""
@@ -108,7 +108,7 @@ class EphemeralKey:
         if self._hold is not None and self._hold.token == token:
             self._hold.end(deleted=True)
 
-    async def _write(self, value: bytes) -> int:
+    async def _write(self, value: bytes, *, may_exist: bool = False) -> int:
         while True:
             lease = self._lease = await self._keeper.lease(self._ttl)
             self.id = self.id or new_id(lease, self._turns)
@@ -117,7 +117,9 @@ class EphemeralKey:
             with lease:
                 result = await self._scope.wait(self._putting)
                 if isinstance(result, int):
-                    self._hold = Hold(self.key, result, lease)
+                    # A hold knows its key by the revision that created it.
+                    found = await self._store.get(self.key) if may_exist else None
+                    self._hold = Hold(self.key, found.create_revision if found else result, lease)
                     return result
             if not isinstance(result, LeaseNotFound):
                 raise result

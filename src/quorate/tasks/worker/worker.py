@@ -11,12 +11,13 @@ from functools import partial
 from typing import Final
 
 from quorate.ledger.task_records import Progress, StoredCall, TaskState
-from quorate.recipes.changes import read_key, wait_for_change
+from quorate.recipes.changes import read_key, read_range, wait_for_change
 from quorate.recipes.context import ClaimContext
 from quorate.runtime.concurrency.stopping import stopping_after
 from quorate.runtime.concurrency.tasks import TaskScope, ended, resolve, shielded
 from quorate.runtime.ports import Randomness
 from quorate.store.ownership import need_same_server
+from quorate.store.types import prefix_range
 from quorate.tasks import transitions
 from quorate.tasks.calling import TaskJob
 from quorate.tasks.definition import DEFAULT_QUEUE, declarations, declared_schedules
@@ -85,8 +86,8 @@ class Worker:
         self._free = concurrency
         self._feeds: deque[Feed] = deque()
         self._slots: dict[_Slot, None] = {}
-        self._tries: dict[asyncio.Task[None], None] = {}
-        """Each claims a task, runs it, and records its outcome."""
+        self._tries: dict[asyncio.Task[None], tuple[Feed, str]] = {}
+        """Each claims the task of this queue and number, runs it, and records its outcome."""
         loop = asyncio.get_running_loop()
         self._stopping: asyncio.Future[BaseException | None] = loop.create_future()
         self._stopped: asyncio.Future[None] = loop.create_future()
@@ -154,7 +155,7 @@ class Worker:
                 continue
             empty, self._free = 0, self._free - 1
             trying = self._scope.spawn(self._try(feed, entry), name="task")
-            self._tries[trying] = None
+            self._tries[trying] = feed, entry.number
             trying.add_done_callback(self._tries.pop)
 
     async def _try(self, feed: Feed, entry: Entry) -> None:
@@ -266,6 +267,21 @@ class Worker:
                         slot.end(STOPPED)
             await outlast(member.refresh)
             await outlast(partial(self._check_slots, feed))
+            await outlast(partial(self._release_ended, feed))
+
+    async def _release_ended(self, feed: Feed) -> None:
+        """Hand back the tasks whose end a failover has lost. Keepers leave those of live workers."""
+        queue = feed.member.queue
+        running, _ = await read_range(self._store, prefix_range(queue.keys.running))
+        # Looked at later: a try begins before its claim, and lasts until its end is recorded.
+        tries, now = set(self._tries.values()), await now_ms(self._store)
+        for entry in map(Entry.of, running):
+            if entry.progress.worker == feed.member.name and (feed, entry.number) not in tries:
+                reason = "the store has lost the record of its end"
+                new = transitions.after_crash(entry.progress, reason, now)
+                if await queue.move(entry, new):
+                    task_id = queue.keys.task_id(entry.number)
+                    logger.warning("task %s is %s: %s", task_id, new.state, reason)
 
     async def _drain(self, grace: float) -> None:
         """Wait for the running tasks. Kill those that take too long, and hand them back."""
