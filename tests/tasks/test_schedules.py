@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import subprocess
+import sys
+import zoneinfo
 from datetime import UTC, datetime
 
 import pytest
@@ -161,3 +165,23 @@ async def test_a_tick_is_made_up_for_if_only_other_workers_were_running(world, d
     assert world.notes == []
     await deploy(world, every=100)
     assert [int(each) for each in world.times] == [150]
+
+
+@in_world
+async def test_a_schedule_waits_for_a_worker_that_knows_its_zone(world, monkeypatch) -> None:
+    def unknown(name: str):
+        raise zoneinfo.ZoneInfoNotFoundError(name)
+
+    await world.tasks.schedule("report", notes, cron="0 2 * * *", zone="Europe/Rome", args=["tick"])
+    with monkeypatch.context() as patched:
+        patched.setattr(zoneinfo, "ZoneInfo", unknown)
+        world.worker()
+        await asyncio.sleep(2 * 3600)
+        await (await world.tasks.start(notes.using(delay=1), "other")).result(timeout=10)
+    await asyncio.sleep(3600)
+    assert world.notes == ["other", "tick"]
+
+
+def test_zones_are_known_on_a_system_without_any() -> None:
+    code = "from quorate.tasks.timing import next_tick; next_tick('0 2 * * *', 'US/Eastern', 0)"
+    subprocess.run([sys.executable, "-c", code], env={**os.environ, "PYTHONTZPATH": ""}, check=True)

@@ -35,6 +35,8 @@ from quorate.tasks.timing import next_tick, now_ms
 NAME_BYTES_MAX: Final = 256
 ORPHAN_KEPT_MS: Final = 3600 * 1000
 """A worker that declares a schedule again within this time makes up for its missed tick."""
+POSTPONED_MS: Final = 60_000
+"""How soon a tick is tried again that a worker could not compute."""
 
 logger: logging.Logger = logging.getLogger("quorate.worker")
 
@@ -104,13 +106,19 @@ class Schedules:
         schedule = None if found is None else decode_schedule(found.value)
         if schedule is None or schedule.next_ms > now or schedule.orphaned_ms:
             return
+        try:
+            next_ms = _next_after(schedule, now)
+        except InvalidRequest as error:  # its zone is newer than this machine's list
+            logger.error("the schedule %s must wait: %s, or upgrade tzdata", name, error)  # noqa: TRY400  the text says it all
+            await self._replace(name, found, replace(schedule, next_ms=now + POSTPONED_MS), when)
+            return
         last = None if schedule.overlaps else await self._queue.find(schedule.last_task or "-")
         starting: list[Operation] = []
         if last is None or last[0].progress.state.is_finished:
             schedule = replace(schedule, last_task=new_number())
             start = Start(self._queue.name, schedule.call)
             starting = start.operations(self._keys, schedule.last_task, now)
-        following = replace(schedule, next_ms=_next_after(schedule, now))
+        following = replace(schedule, next_ms=next_ms)
         if await self._replace(name, found, following, when, starting) and not starting:
             logger.warning(
                 "the schedule %s skipped a tick, because its last task has not finished", name
