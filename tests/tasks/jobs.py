@@ -30,8 +30,10 @@ def process_id() -> int:
 
 @quorate.task
 def hangs() -> None:
-    with subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"]) as helper:
-        note(f"{os.getpid()} {helper.pid}")
+    command = [sys.executable, "-c", "import time; time.sleep(600)"]
+    # The second is in a process group of its own, as under `timeout` or a shell with job control.
+    with subprocess.Popen(command) as one, subprocess.Popen(command, process_group=0) as other:
+        note(f"{os.getpid()} {one.pid} {other.pid}")
         time.sleep(600)
 
 

@@ -14,7 +14,10 @@ from tests.tasks.workers import Workers
 from tests.waiting import has_ended, until
 
 from quorate import Client, TaskCancelled, TaskFailed, TransactionUndone
+from quorate.platforms import janitor
+from quorate.recipes import leases
 from quorate.tasks import create_outbox
+from quorate.tasks.worker import membership
 from quorate.transactions import Plan, Retry
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
@@ -168,3 +171,8 @@ def test_a_worker_whose_children_cannot_start_runs_steps_itself_but_no_task(
     assert worker.wait(60) == 2
     assert handle.info().state == "ready"
     assert "--processes 0" in workers.lines("worker.log")[-1]
+
+
+def test_the_tasks_of_a_frozen_worker_are_killed_before_its_lease_can_end() -> None:
+    left_at_a_renewal = membership.TTL_SECONDS * (1 - 1 / leases.RENEWALS_PER_TTL)
+    assert left_at_a_renewal > janitor.MISSED_HEARTBEATS_MAX * janitor.HEARTBEAT_SECONDS

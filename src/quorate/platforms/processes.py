@@ -19,7 +19,6 @@ OPEN_MAX: Final = 10_240
 """macOS reports no hard limit of open files, but may reject a soft one above this."""
 SEARCHED_DESCRIPTORS: Final = 65_536
 _PR_SET_PDEATHSIG: Final = 1
-_SIGKILL: Final = 9
 
 if sys.platform != "win32":
     import resource
@@ -57,13 +56,6 @@ def end_with_parent(parent: int, signal: int) -> None:
         threading.Thread(None, _watch, "quorate-parent", (parent, signal), daemon=True).start()
     if os.getppid() != parent:
         sys.exit(0)
-
-
-def kill_group(leader: int) -> None:
-    """Kill the process group that a child leads, if any of it is left. Not on Windows."""
-    if sys.platform != "win32":
-        with suppress(ProcessLookupError, PermissionError):  # macOS refuses a group of zombies
-            os.killpg(leader, _SIGKILL)
 
 
 def descriptors() -> Sequence[int]:

@@ -23,7 +23,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from quorate.platforms import janitor, processes
+from quorate.platforms import janitor
 from quorate.runtime.concurrency.tasks import TaskScope, logged_by, resolve, shielded
 from quorate.transactions.steps.execution import (
     STOPPED,
@@ -187,7 +187,7 @@ class _Child:
         if not self.running and self._writer is not None:
             self._writer.close()
         elif all(each.is_condemned for each in self.running.values()):
-            processes.kill_group(self._process.pid)
+            janitor.kill_sessions(self._process.pid)
 
     async def follow(self) -> None:
         """Hand out the outcomes of jobs until the process has ended."""
@@ -223,7 +223,7 @@ class _Child:
     def _end(self) -> None:
         self.is_retired = self.has_ended = True
         if self.running or self._process.poll() is None:
-            processes.kill_group(self._process.pid)
+            janitor.kill_sessions(self._process.pid)
         code = self._process.wait()
         (self._writer or self._channel).close()
         resolve(self.is_ready, False)  # noqa: FBT003  its result
