@@ -116,17 +116,19 @@ class LocalTurns:
             self.exit(key)
 
     async def _repeat(self, key: bytes, attempt: Callable[[], Awaitable[Result | None]]) -> Result:
-        now = asyncio.get_running_loop().time
-        until, losses = now() + self._timeout, 0
+        began, losses = asyncio.get_running_loop().time(), 0
         while (result := await attempt()) is None:
             losses += 1
-            if losses >= LOSSES_MIN and now() > until:
-                raise Unavailable(
-                    f"other clients changed {key.decode(errors='replace')!r} first, {losses} "
-                    "times in a row: there is too much contention for a client with this much "
-                    "latency"
-                )
+            self.check_losses(key, losses, began)
         return result
+
+    def check_losses(self, key: bytes, losses: int, began: float) -> None:
+        """Raise Unavailable if a change has lost too often. `began` is a time of the loop."""
+        if losses >= LOSSES_MIN and asyncio.get_running_loop().time() > began + self._timeout:
+            raise Unavailable(
+                f"other clients changed {key.decode(errors='replace')!r} first, {losses} times in "
+                "a row: there is too much contention for a client with this much latency"
+            )
 
     @asynccontextmanager
     async def admitted(self, name: bytes, until: float | None) -> AsyncIterator[float | None]:

@@ -508,7 +508,7 @@ class DistributedTransaction:
         if message.order:
             self._change(Put(lane_key(message.order, self.id, number), b""))
 
-    def _change(self, change: Operation) -> None:
+    def _change(self, change: Put | Delete) -> None:
         def cancel() -> None:
             self._changes = [each for each in self._changes if each is not change]
 
@@ -778,6 +778,9 @@ class DistributedTransaction:
         ledger = self._ledger
         for number, batch in (await self._outbox.parts()).items():
             self._note_message(number, batch)
+        # A commit may write a key only once, so the last write wins.
+        by_key = {each.key: each for each in self._changes if isinstance(each, Put | Delete)}
+        self._changes = [*by_key.values()]
         for task_writes in self._tasks.values():
             self._changes += await task_writes()
         conditions, offsets = self._consumed.commit()
@@ -827,16 +830,29 @@ class DistributedTransaction:
         try:
             return await voting
         except BranchRefused as refusal:
-            if self._timeout is not None and self._seconds_left <= 0:
-                self._expire(self._timeout)
-            self._check_time(refusal)
+            self._expire_if_late(refusal)
             raise
 
+    def _expire_if_late(self, cause: BaseException | None = None) -> None:
+        if self._timeout is not None and self._seconds_left <= 0:
+            self._expire(self._timeout)
+        self._check_time(cause)
+
     async def _decide(self) -> None:
+        began, losses = asyncio.get_running_loop().time(), itertools.count(1)
+
+        async def publish(when: Sequence[Compare], then: Sequence[Operation]) -> int:
+            if not (revision := await self._publish(when, then)):
+                # Prepared branches keep their rows locked for as long as this goes on.
+                self._expire_if_late()
+                for counter in itertools.islice(self._counters, 1):
+                    counter._turns.check_losses(counter._key, next(losses), began)  # noqa: SLF001  as in its `add`
+            return revision
+
         if self._files is not None:
-            await self._files.publish(self._publish)
+            await self._files.publish(publish)
             return
-        while not await self._publish((), ()):
+        while not await publish((), ()):
             pass  # others have changed a counter
 
     async def _publish(self, when: Sequence[Compare], then: Sequence[Operation]) -> int:
