@@ -15,6 +15,7 @@ import msgspec
 
 from quorate.errors import BranchRefused, ConfigurationError, InvalidRequest
 from quorate.sql.lexer import tokens_of
+from quorate.transactions.databases.postgresql import DURABLE
 from quorate.transactions.databases.undo.changes import Change, Changes
 from quorate.transactions.databases.undo.queries import Queries
 from quorate.transactions.databases.undo.tables import HOLE, Image, Row
@@ -134,7 +135,8 @@ def write(queries: Queries, name: str, number: int, record: bytes) -> None:
     try:
         queries.run(
             f"INSERT INTO {queries.catalog.undo_table} (name, number, record) "
-            f"VALUES ({HOLE}, {HOLE}, {f'UNHEX({HOLE})' if is_text else HOLE})",
+            f"VALUES ({HOLE}, {HOLE}, {f'UNHEX({HOLE})' if is_text else HOLE})"
+            + (f" RETURNING ({DURABLE})" if queries.dialect == "postgresql" else ""),
             *(name, number, record.hex() if is_text else record),
         )
     except queries.error as error:

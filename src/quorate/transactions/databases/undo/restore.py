@@ -8,6 +8,7 @@ from itertools import product
 from typing import Final
 
 from quorate.errors import InvalidRequest, RowChanged
+from quorate.transactions.databases.postgresql import DURABLE
 from quorate.transactions.databases.undo import orphans, records
 from quorate.transactions.databases.undo.catalogs import current_table, postgresql, sqlite, stamps
 from quorate.transactions.databases.undo.changes import Change, name_of, net
@@ -26,6 +27,7 @@ BEGIN: Final = {
         # Rows that refer to ours must be seen, however late they were committed.
         "SET TRANSACTION ISOLATION LEVEL READ COMMITTED",
         "SET LOCAL lock_timeout = '{0}s'",
+        DURABLE,
     ),
     "mysql": ("SET innodb_lock_wait_timeout = {0}, lock_wait_timeout = {0}, " + EXACT_VALUES,),
     "sqlite": (),
