@@ -14,7 +14,7 @@ from tests.shared_servers import SharedServers
 import quorate
 from quorate.engines.etcd import EtcdStore, endpoints, watches
 from quorate.errors import Compacted, InvalidRequest, OutcomeUnknown, Unavailable
-from quorate.store.types import Get, Put, Range, WatchRequest
+from quorate.store.types import Get, Put, Range, ReadConsistency, WatchRequest
 
 from .etcd_servers import EtcdServers, etcdctl
 from .servers import START_SECONDS
@@ -217,4 +217,25 @@ def test_large_values_arrive_in_shorter_pages(
         assert found == names
         await store.close()
 
+    asyncio.run(body())
+
+
+@pytest.mark.parametrize("harm", [EtcdServers.kill, EtcdServers.pause])
+def test_calls_that_fail_together_move_on_by_one_server(servers: EtcdServers, harm) -> None:
+    async def body() -> None:
+        store = EtcdStore(servers.addresses, timeout=STILL_SECONDS)
+        await store.put(b"k", b"v")
+        harm(servers, 0)
+        # With a step for each call, they would go all the way round.
+        reads = (store.get(b"k", consistency=ReadConsistency.STALE) for _ in servers.addresses)
+        assert [found.value for found in await asyncio.gather(*reads)] == [b"v"] * servers.count
+        await store.close()
+
+    async def replicate() -> None:
+        for address in servers.addresses:
+            store = EtcdStore([address], timeout=START_SECONDS)
+            await store.put(b"k", b"v")
+            await store.close()
+
+    asyncio.run(replicate())
     asyncio.run(body())

@@ -149,7 +149,8 @@ class Endpoints:
         self._channels: dict[str, Channel] = {}
         self._old_channels: list[Channel] = []
         """Connections with TLS files that have changed since. Their calls may go on."""
-        self._current = 0
+        self.turn = 0
+        """How often the client has moved on, which also tells the server in use."""
         self.connection: ServerConnection = ServerConnection(", ".join(addresses))
         """Whether a server answers."""
         self.revision = 0
@@ -200,7 +201,9 @@ class Endpoints:
                     ) from error
             await asyncio.sleep(RETRY_SECONDS)
 
-    async def stream(self, method: str, requests: AsyncIterator[Any]) -> StreamStreamCall[Any, Any]:
+    def stream(
+        self, method: str, requests: AsyncIterator[Any], metadata: _Metadata
+    ) -> StreamStreamCall[Any, Any]:
         """Open a bidirectional stream to the server in use."""
         rpc = _rpc(method)
         call = self._channel().stream_stream(
@@ -208,16 +211,19 @@ class Endpoints:
             request_serializer=_serialize,
             response_deserializer=rpc.response.FromString,
         )
-        return call(requests, metadata=await self._metadata())
+        return call(requests, metadata=metadata)
 
     def log_out(self) -> bool:
         """Log in again before the next call. Returns False if there is no user to log in."""
         self._token = None
         return self._user is not None
 
-    def use_next(self) -> None:
-        """Switch to the next server, with the current TLS files."""
-        self._current = (self._current + 1) % len(self._addresses)
+    def leave(self, turn: int) -> None:
+        """Switch from the server of a turn to the next one, with the current TLS files."""
+        if turn != self.turn:
+            # Calls fail together. With a step for each, they could come back to the same server.
+            return
+        self.turn += 1
         if self._tls is not None and self._tls.states() != self._tls_states:
             self._tls_states = self._tls.states()
             self._old_channels += self._channels.values()
@@ -248,40 +254,49 @@ class Endpoints:
         return release >= (3, 5, 8) or (3, 4, 25) <= release < (3, 5)
 
     async def _call(self, method: str, request: Any, seconds: float) -> Any:
-        rpc = _rpc(method)
+        metadata = () if method == _LOG_IN else await self.metadata()
+        rpc, turn = _rpc(method), self.turn
         # On the wire, a stream with one request and one answer equals a plain call.
         call = self._channel().unary_unary(
             rpc.path,
             request_serializer=_serialize,
             response_deserializer=rpc.response.FromString,
         )
-        metadata = () if method == _LOG_IN else await self._metadata()
-        answer: Any = await call(request, timeout=seconds, metadata=metadata)
-        self.connection.made(self._addresses[self._current])
+        try:
+            answer: Any = await call(request, timeout=seconds, metadata=metadata)
+        except AioRpcError as error:
+            self.note_failure(error, turn)
+            raise
+        self.connection.made(self._address(turn))
         self.revision = max(self.revision, answer.header.revision)
         return answer
 
-    def refusal_or_move(self, error: AioRpcError) -> QuorateError | None:
-        """Return a refusal. For other errors prepare another try: new token, or next server."""
-        details = error.details() or ""
-        if _USERS_CHANGED in details or (self._user is not None and has_login_ended(details)):
+    def note_failure(self, error: AioRpcError, turn: int) -> None:
+        """Prepare another try after an error in a turn: a new token, or the next server."""
+        if self._needs_login(error):
             self.log_out()
-            return None
-        refusal = refusal_of(error)
-        if refusal is None:
-            self.connection.lost(f"{self._addresses[self._current]} did not answer: {details}")
-            self.use_next()
-        return refusal
+        elif turn == self.turn and not _is_answer(error):
+            self.connection.lost(f"{self._address(turn)} did not answer: {error.details() or ''}")
+            self.leave(turn)
+
+    def refusal(self, error: AioRpcError) -> QuorateError | None:
+        """Return our error for a refusal; None if another try may succeed."""
+        return None if self._needs_login(error) else refusal_of(error)
+
+    def _needs_login(self, error: AioRpcError) -> bool:
+        details = error.details() or ""
+        return _USERS_CHANGED in details or (self._user is not None and has_login_ended(details))
 
     def _raise_refusal(self, error: AioRpcError) -> None:
         """Raise the server's refusal; the AioRpcError itself if the revision was compacted."""
         if is_compacted(error):
             raise error
-        refusal = self.refusal_or_move(error)
+        refusal = self.refusal(error)
         if refusal is not None:
             raise refusal from error
 
-    async def _metadata(self) -> _Metadata:
+    async def metadata(self) -> _Metadata:
+        """Return the headers for a call, after a login if one is due. Raises AioRpcError."""
         # With this, a server without a leader returns an error at once instead of waiting.
         plain: _Metadata = (("hasleader", "true"),)
         if self._user is None:
@@ -301,8 +316,11 @@ class Endpoints:
             raise
         return token
 
+    def _address(self, turn: int) -> str:
+        return self._addresses[turn % len(self._addresses)]
+
     def _channel(self) -> Channel:
-        address = self._addresses[self._current]
+        address = self._address(self.turn)
         channel = self._channels.get(address)
         if channel is None:
             if self._credentials is None:
@@ -315,6 +333,12 @@ class Endpoints:
     def _explain(self, method: str, error: AioRpcError) -> str:
         servers = ", ".join(self._addresses)
         return f"etcd {method} got no answer from {servers}: {error.details() or error.code().name}"
+
+
+def _is_answer(error: AioRpcError) -> bool:
+    """Return True if an error comes from a server that works."""
+    is_login = any(text in (error.details() or "") for text in (_NO_ACCOUNTS, *_LOGIN_ENDED))
+    return is_login or is_compacted(error) or refusal_of(error) is not None
 
 
 def _rpc(method: str) -> Rpc:

@@ -91,12 +91,10 @@ class EtcdWatches:
                 try:
                     await self._listen()
                 except AioRpcError as error:
-                    refusal = self._endpoints.refusal_or_move(error)
+                    refusal = self._endpoints.refusal(error)
                     if refusal is not None:
                         self._fail_all(refusal)
                         return
-                else:
-                    self._endpoints.use_next()
                 self._requests = None
                 await asyncio.sleep(RETRY_SECONDS)
         finally:
@@ -115,7 +113,9 @@ class EtcdWatches:
             self._open[watch.id] = watch
             self._send_creation(requests, watch)
         self._requests = requests
-        call = await self._endpoints.stream("Watch/Watch", _iterate(requests))
+        metadata = await self._endpoints.metadata()
+        turn = self._endpoints.turn
+        call = self._endpoints.stream("Watch/Watch", _iterate(requests), metadata)
         try:
             async for response in _responses(call, lambda: self._ask_for_news(requests)):
                 if response.watch_id == NO_WATCH and not response.canceled:
@@ -123,9 +123,13 @@ class EtcdWatches:
                     continue
                 watch_ = self._open.get(self._id_of(response))
                 if watch_ is not None and not self._take(watch_, response):
-                    return
+                    break
+        except AioRpcError as error:
+            self._endpoints.note_failure(error, turn)
+            raise
         finally:
             call.cancel()
+        self._endpoints.leave(turn)
 
     def _send_creation(self, requests: asyncio.Queue[Any], watch: ResumableWatch) -> None:
         self._unanswered.append(watch.id)
