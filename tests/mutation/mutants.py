@@ -976,8 +976,8 @@ MUTANTS = (
     Mutant(
         "an outbox's row is deleted though its task was not stored",
         TASKS + "outbox/relay.py",
-        "for each in moves if result.succeeded)",
-        "for each in moves)",
+        "found.results, strict=True) if marker]",
+        "found.results, strict=True)]",
     ),
     Mutant(
         "a try that died with its worker is forgotten",

@@ -5,6 +5,9 @@ exists. Rows are deleted later, in batches, and then their markers. That commit 
 `epoch`, which each move compares: so a relay that read a row before its deletion
 can't move it again.
 
+A failover may lose a move, and a deletion may not take effect. So a row is deleted only while the
+store shows its marker, and a marker only when the database no longer shows its row.
+
 A worker that dies between deleting rows and deleting their markers leaves those for good, since
 nobody can tell whether their rows are in another database.
 """
@@ -29,7 +32,7 @@ from quorate.ledger.task_records import number_in, split_id
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.standby import Standby
 from quorate.store.compare import mod_revision, version
-from quorate.store.types import Commit, Compare, Content, Delete, Put
+from quorate.store.types import Commit, Compare, Content, Delete, Get, Put
 from quorate.tasks.outbox.sources import Source
 from quorate.tasks.outbox.table import DIALECTS, TABLE, matching, start_in_row
 from quorate.tasks.queue import TaskQueue
@@ -86,9 +89,7 @@ class Relay:
         self._epoch: int | None = None
         self._has_table = False
         self._moved: dict[str, int] = {}
-        """The rows that are still to be deleted: their `seq` by the task's number."""
-        self._deleted: list[str] = []
-        """The numbers of those whose markers are."""
+        """The rows that are still to be deleted, or whose markers are: `seq` by task number."""
         self._unreadable: dict[str, None] = {}
         self._clean_at = math.inf
         self._full_read_at = 0.0
@@ -147,7 +148,7 @@ class Relay:
     ) -> int:
         """Move a page of rows to the store, and return how many there were."""
         now = asyncio.get_running_loop().time
-        if len(self._moved) >= PAGE or now() >= self._clean_at or self._deleted:
+        if len(self._moved) >= PAGE or now() >= self._clean_at:
             await self.clean()
         when = [await self._same_epoch(), version(self._queue.keys.full) == 0, *guard]
         rows = await self._read()
@@ -190,19 +191,33 @@ class Relay:
 
     async def clean(self) -> None:
         """Delete the rows that were moved, and then their markers."""
-        queue, rows = self._queue.name, dict(self._moved)
+        while numbers := list(self._moved)[:PAGE]:
+            await self._clean_page(numbers)
+            for number in numbers:
+                del self._moved[number]
+        self._clean_at = math.inf
+
+    async def _clean_page(self, numbers: list[str]) -> None:
+        dialect = DIALECTS[self._source.dialect]
+        # What the store says next does not count for a server that takes over after that.
+        ((server,),) = await ask(self._source, f"SELECT {dialect.server}")
+        found = await self._store.commit(then=[Get(self._marker(each)) for each in numbers])
+        stored = [each for each, marker in zip(numbers, found.results, strict=True) if marker]
+        if len(stored) < len(numbers):
+            self._full_read_at = 0.0  # it finds the others, unless another relay has deleted them
+        if not stored:
+            return
         # By number too: after a restore of the database, another row may have the same `seq`.
-        seqs = ", ".join(map(str, rows.values()))
-        wanted = f"queue = '{queue}' AND seq IN ({seqs}) AND number IN ({_listed(rows)})"
-        if rows:
-            await ask(self._source, f"{DIALECTS[self._source.dialect].delete} WHERE {wanted}")
-        self._deleted += rows
-        self._moved, self._clean_at = {}, math.inf
-        while self._deleted:
-            markers = [Delete(self._marker(number)) for number in self._deleted[:PAGE]]
-            result = await self._store.commit(then=[*markers, Put(self._epoch_key, b"")])
-            self._epoch = result.revision
-            del self._deleted[:PAGE]
+        seqs = ", ".join(str(self._moved[each]) for each in stored)
+        rows = f"queue = '{self._queue.name}' AND seq IN ({seqs}) AND number IN ({_listed(stored)})"
+        safely = f"{dialect.server} = {int(server)} AND {dialect.durably}"
+        await ask(self._source, f"{dialect.delete} WHERE {rows} AND {safely}")
+        if await ask(self._source, f"SELECT seq FROM {TABLE} WHERE {rows}"):
+            raise OutboxError(f"rows of {TABLE} are still there after their deletion")
+        markers = [Delete(self._marker(each)) for each in stored]
+        self._epoch = (
+            await self._store.commit(then=[*markers, Put(self._epoch_key, b"")])
+        ).revision
 
     async def _same_epoch(self) -> Compare:
         """Return the condition for moving rows that are read from now on."""

@@ -131,7 +131,7 @@ class _AsyncEngineSource:
     async def _run(self, statements: Sequence[str]) -> Sequence[Any]:
         async with self._engine.connect() as connection:
             await connection.execution_options(isolation_level="AUTOCOMMIT")
-            rows: Sequence[Any] = await connection.run_sync(_run_all, statements)
+            rows: Sequence[Any] = await connection.run_sync(_run_and_commit, statements)
             return rows
 
 
@@ -224,6 +224,8 @@ def of_django(alias: str) -> BlockingSource:
 
         if not connections[alias].in_atomic_block:  # a test may be counting queries
             reset_queries()
+            if not connections[alias].get_autocommit():  # the connection is this thread's own
+                connections[alias].set_autocommit(True)
         return _run_all(connections[alias], statements)
 
     return BlockingSource(name, dialect, run, lambda: connections[alias].close())  # noqa: PLW0108  that of the thread
@@ -249,9 +251,15 @@ def _of_url(url: str) -> Source:
 def _of_engine(engine: Any, disconnect: Callable[[], object] = lambda: None) -> BlockingSource:
     def run(statements: Sequence[str]) -> Sequence[Any]:
         with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
-            return _run_all(connection, statements)
+            return _run_and_commit(connection, statements)
 
     return BlockingSource(_name_of(engine.url), dialect_of(engine), run, disconnect)
+
+
+def _run_and_commit(connection: Any, statements: Sequence[str]) -> Sequence[Any]:
+    rows = _run_all(connection, statements)
+    connection.commit()  # a listener may send BEGIN in spite of AUTOCOMMIT, as is usual for SQLite
+    return rows
 
 
 def _run_all(connection: object, statements: Sequence[str]) -> Sequence[Any]:

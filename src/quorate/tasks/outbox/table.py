@@ -37,6 +37,10 @@ class Dialect(NamedTuple):
     delete: str = f"DELETE FROM {TABLE}"
     before_each: tuple[str, ...] = ()
     """What a worker runs before each of its statements."""
+    server: str = "0"
+    """A number that is another one after a failover, where the database may have the store too."""
+    durably: str = "1 = 1"
+    """A condition that holds, and makes its statement's commit outlast a crash of the server."""
 
 
 _IN_POSTGRESQL: Final = f"""CREATE TABLE IF NOT EXISTS {TABLE} (
@@ -75,6 +79,9 @@ DIALECTS: Final = {
         f"SELECT found::oid::bigint FROM to_regclass('{TABLE}') AS found WHERE found IS NOT NULL",
         "extract(epoch FROM clock_timestamp() - created) * 1000",
         "NOT pg_is_in_recovery()",
+        server="(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint",
+        durably="CASE current_setting('synchronous_commit') WHEN 'off' "
+        "THEN set_config('synchronous_commit', 'on', true) = 'on' ELSE true END",
     ),
     "mysql": Dialect(
         (_IN_MYSQL,),

@@ -1,0 +1,206 @@
+"""A row of the outbox becomes one task, whatever its database and the way to it do."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import subprocess
+import sys
+from contextlib import asynccontextmanager, closing
+
+import psycopg
+import pytest
+from sqlalchemy import create_engine, event
+from sqlalchemy.ext.asyncio import create_async_engine
+from tests.engines.conftest import started
+from tests.engines.postgresql_servers import catch_up, crash, url_of
+from tests.tasks.test_outbox import Database, notes, own_store, ships
+from tests.tasks.world import in_world
+from tests.transactions.databases.servers import Standby
+
+import quorate
+from quorate import AsyncClient
+from quorate.tasks import create_outbox
+from quorate.tasks.outbox import relay, sources, table
+from quorate.tasks.queue import TaskQueue
+
+__all__ = ["own_store", "started"]
+ROWS = "SELECT count(*) FROM quorate_outbox"
+
+
+def commit_tasks(url: str, *orders: object) -> list[str]:
+    with psycopg.connect(url) as connection:
+        connection.execute("SET synchronous_commit = on")
+        create_outbox(connection)
+        return [ships.start_in(connection, each) for each in orders]
+
+
+def ask(url: str, statement: str) -> list:
+    with psycopg.connect(url, autocommit=True) as connection:
+        return table.execute(connection, statement)
+
+
+@asynccontextmanager
+async def relay_of(database, store_url: str = "memory:"):
+    """Yield a relay that does only what the test says, its source, and the store's client."""
+    source = sources.source_of(database)
+    async with AsyncClient(store_url) as client:
+        try:
+            yield relay.Relay(TaskQueue(client.store, "default"), source), source, client
+        finally:
+            await source.close()
+            if hasattr(database, "dispose") and (disposing := database.dispose()):
+                await disposing
+
+
+async def move(moving: relay.Relay) -> int:
+    async def nothing() -> None: ...
+
+    return await moving.move([], nothing)
+
+
+def reached_by(driver: str, url: str):
+    """Return a URL as it is, or an engine for it."""
+    if driver == "libpq":
+        return url
+    create = create_async_engine if driver == "asyncpg" else create_engine
+    return create(url.replace(":", f"+{driver}:", 1))
+
+
+@in_world
+async def test_a_row_is_moved_again_if_the_store_has_lost_its_task(world) -> None:
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
+        create_outbox(connection)
+        quorate.task(notes).using(delay=5).start_in(connection, "once")
+        moving = relay.Relay(TaskQueue(world.client.store, "default"), Database(connection))
+        assert await move(moving) == 1
+        for key in await world.keys():
+            await world.client.store.delete(key)
+        await moving.clean()
+        world.worker().tasks._outboxes.add(Database(connection))
+        await asyncio.sleep(30)
+        assert (world.notes, table.take_all(connection)) == (["once"], [])
+
+
+@pytest.mark.peer
+@pytest.mark.slow
+@pytest.mark.parametrize("moment", ["after the move", "before the deletion"])
+def test_a_row_stays_if_a_failover_has_lost_its_move(started, moment: str) -> None:
+    primary = started()
+    commit_tasks(url_of(primary), 1)
+    with quorate.Client(url_of(primary)) as client:
+        client.kv.put("the store", "exists")
+    standby = started(Standby(primary))
+    catch_up(standby, primary)
+    crash(standby)
+    url = url_of(primary, standby, options="failover_wait=0")
+
+    def fail_over() -> None:
+        crash(primary)
+        standby.start()
+        standby.promote()
+
+    async def main() -> None:
+        async with relay_of(url, url) as (moving, source, client):
+            run = source.run
+
+            async def run_on_the_standby(*statements: str):
+                if "DELETE" in statements[-1] and primary.process is not None:
+                    await source.close()
+                    await asyncio.to_thread(fail_over)
+                return await run(*statements)
+
+            assert await move(moving) == 1
+            if moment == "after the move":
+                await source.close()
+                await asyncio.to_thread(fail_over)
+            else:
+                source.run = run_on_the_standby
+                with pytest.raises(relay.OutboxError):
+                    await moving.clean()
+            await moving.clean()
+            assert await move(moving) == 1
+            await moving.clean()
+            assert len(await client.tasks.find()) == 1
+
+    asyncio.run(main())
+    assert ask(url_of(standby), ROWS) == [(0,)]
+
+
+@pytest.mark.peer
+@pytest.mark.slow
+@pytest.mark.parametrize("driver", ["libpq", "asyncpg"])
+def test_a_deletion_outlasts_a_crash_though_commits_are_asynchronous(started, driver) -> None:
+    server = started(None, "-c", "synchronous_commit=off", "-c", "wal_writer_delay=10s")
+    commit_tasks(url_of(server), 1)
+
+    async def main() -> None:
+        async with relay_of(reached_by(driver, url_of(server))) as (moving, _, _):
+            assert await move(moving) == 1
+            await moving.clean()
+
+    asyncio.run(main())
+    crash(server)
+    server.start()
+    assert ask(url_of(server), ROWS) == [(0,)]
+
+
+@pytest.mark.parametrize("create", [create_engine, create_async_engine])
+def test_a_deletion_commits_on_an_engine_that_begins_its_own_transactions(create, tmp_path) -> None:
+    engine = create(f"sqlite{'+aiosqlite' * (create is create_async_engine)}:///{tmp_path}/shop")
+    listening = getattr(engine, "sync_engine", engine)
+    event.listen(listening, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+
+    async def main() -> None:
+        async with relay_of(engine) as (moving, _, _):
+            assert await move(moving) == 1
+            await moving.clean()
+
+    with closing(sqlite3.connect(tmp_path / "shop", isolation_level=None)) as connection:
+        create_outbox(connection)
+        ships.start_in(connection, 1)
+        asyncio.run(main())
+        assert table.execute(connection, ROWS) == [(0,)]
+
+
+IN_DJANGO = """
+import asyncio, sys
+from django.conf import settings
+from tests.tasks.test_outbox_failures import move, relay_of
+
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[1], "AUTOCOMMIT": False}
+settings.configure(DATABASES={"default": database})
+
+async def main():
+    async with relay_of("default") as (moving, _, _):
+        assert await move(moving) == 1
+        await moving.clean()
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+def test_a_deletion_commits_in_django_without_autocommit(tmp_path, pytestconfig) -> None:
+    with closing(sqlite3.connect(tmp_path / "shop", isolation_level=None)) as connection:
+        create_outbox(connection)
+        ships.start_in(connection, 1)
+        line = [sys.executable, "-c", IN_DJANGO, str(tmp_path / "shop")]
+        subprocess.run(line, cwd=pytestconfig.rootpath, check=True)
+        assert table.execute(connection, ROWS) == [(0,)]
+
+
+@in_world
+async def test_a_row_that_a_deletion_leaves_is_reported_and_runs_once(world, caplog) -> None:
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
+        create_outbox(connection)
+        connection.execute(
+            "CREATE TRIGGER keeps BEFORE DELETE ON quorate_outbox BEGIN SELECT RAISE(IGNORE); END"
+        )
+        quorate.task(notes).start_in(connection, "once")
+        world.worker().tasks._outboxes.add(Database(connection))
+        await asyncio.sleep(30)
+        connection.execute("DROP TRIGGER keeps")
+        await asyncio.sleep(30)
+        assert (world.notes, table.take_all(connection)) == (["once"], [])
+    assert "still there after their deletion" in caplog.text
