@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 import sys
@@ -15,6 +16,7 @@ from grpc.aio import AioRpcError
 from quorate.codecs.etcd.messages import MESSAGES
 from quorate.engines.etcd.accounts import EtcdAccounts
 from quorate.engines.etcd.endpoints import Endpoints
+from quorate.engines.etcd.enqueuing import Producer
 from quorate.engines.etcd.server_time import RESOLUTION_MS, ask_time
 from quorate.engines.etcd.translation import (
     commit_request,
@@ -51,8 +53,6 @@ from quorate.store.types import (
     Commit,
     CommitResult,
     Compare,
-    CompareOperator,
-    CompareTarget,
     Content,
     Delete,
     DeleteRange,
@@ -67,7 +67,6 @@ from quorate.store.types import (
     RangeResult,
     ReadConsistency,
     WatchRequest,
-    prefix_end,
 )
 
 logger: logging.Logger = logging.getLogger("quorate.client")
@@ -103,6 +102,8 @@ class EtcdStore:
         self._scope = TaskScope(logged_by(logger))
         self._watches = EtcdWatches(self._endpoints, self._scope)
         self._seal = SealCheck(lambda: self.get(OWNERSHIP), self._watches.all, self._scope)
+        self._producer = Producer(self, timeout)
+        self._timeout = timeout
         self._closed = False
         self.accounts = EtcdAccounts(self._ask, self._ask_once)
         """The users and roles."""
@@ -189,23 +190,9 @@ class EtcdStore:
     async def enqueue(self, prefix: bytes, value: bytes, *, lease: int = 0) -> Enqueued:
         """Create a new key under `prefix`, after every other that was enqueued there.
 
-        The new key is named after the revision at which the queue was read. If somebody else
-        enqueued since then, it tries again.
+        Raises Unavailable if other producers get ahead of it until the timeout.
         """
-        query = Range(prefix, prefix_end(prefix), limit=1, content=Content.COUNT)
-        while True:
-            order = (await self.range(query)).revision + 1
-            key = prefix + b"%016x" % order
-            unchanged = Compare(
-                prefix,
-                CompareTarget.CREATE_REVISION,
-                CompareOperator.LESS,
-                order,
-                end=prefix_end(prefix),
-            )
-            result = await self.commit(when=[unchanged], then=[Put(key, value, lease)])
-            if result.succeeded:
-                return Enqueued(key, order)
+        return await self._producer.enqueue(prefix, value, lease)
 
     async def grant(self, ttl: float) -> Grant:
         """Grant a lease of at least `ttl` seconds: etcd has whole seconds only."""
@@ -335,12 +322,13 @@ class EtcdStore:
         """Return the error for a compacted revision. Only watches learn which one that is."""
         watch = self._watches.watch(WatchRequest(readable_key(request), from_revision=1))
         try:
-            async for _ in watch:
-                continue
+            async with asyncio.timeout(self._timeout):
+                async for _ in watch:
+                    continue
         except Compacted as found:
             return found
-        except QuorateError:
-            # This user may not watch the key, so the revision stays unknown.
+        except (QuorateError, TimeoutError):
+            # This user may not watch the key, or the servers are gone: the revision stays unknown.
             pass
         finally:
             await watch.close()
