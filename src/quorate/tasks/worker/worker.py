@@ -270,7 +270,7 @@ class Worker:
             await outlast(partial(self._release_ended, feed))
 
     async def _release_ended(self, feed: Feed) -> None:
-        """Hand back the tasks whose end a failover has lost. Keepers leave those of live workers."""
+        """Hand back the tasks whose end a failover has lost. No keeper takes a live worker's."""
         queue = feed.member.queue
         running, _ = await read_range(self._store, prefix_range(queue.keys.running))
         # Looked at later: a try begins before its claim, and lasts until its end is recorded.
