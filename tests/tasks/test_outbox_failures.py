@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import sqlite3
 import subprocess
 import sys
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 
 import psycopg
 import pytest
 from sqlalchemy import create_engine, event
 from sqlalchemy.ext.asyncio import create_async_engine
 from tests.engines.conftest import started
-from tests.engines.postgresql_servers import catch_up, crash, url_of
+from tests.engines.postgresql_servers import catch_up, crash, relayed, url_of
 from tests.tasks.test_outbox import Database, notes, own_store, ships
 from tests.tasks.world import in_world
 from tests.transactions.databases.servers import Standby
@@ -21,7 +22,7 @@ from tests.transactions.databases.servers import Standby
 import quorate
 from quorate import AsyncClient
 from quorate.tasks import create_outbox
-from quorate.tasks.outbox import relay, sources, table
+from quorate.tasks.outbox import postgresql, relay, sources, table
 from quorate.tasks.queue import TaskQueue
 
 __all__ = ["own_store", "started"]
@@ -204,3 +205,80 @@ async def test_a_row_that_a_deletion_leaves_is_reported_and_runs_once(world, cap
         await asyncio.sleep(30)
         assert (world.notes, table.take_all(connection)) == (["once"], [])
     assert "still there after their deletion" in caplog.text
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("driver", ["libpq", "psycopg", "psycopg2", "asyncpg"])
+def test_a_relay_makes_no_serializable_transaction_fail(own_store, driver: str) -> None:
+    url = own_store()
+    ask(url, "CREATE TABLE prices AS SELECT 1 AS price")
+    name = url.rpartition("/")[2]
+    ask(url, f"ALTER DATABASE {name} SET default_transaction_isolation = serializable")
+    commit_tasks(url, 1)
+
+    async def main() -> None:
+        async with relay_of(reached_by(driver, url)) as (moving, source, _):
+            with pytest.raises(relay.OutboxError, match="division by zero"):
+                await relay.ask(source, "SELECT 1 / 0")  # it must leave no transaction open
+            assert await move(moving) == 1
+            await moving.clean()
+
+    with psycopg.connect(url) as checkout:
+        checkout.execute("SELECT price FROM prices")
+        ask(url, "UPDATE prices SET price = 2")
+        asyncio.run(main())
+        ships.start_in(checkout, 2)
+    assert ask(url, ROWS) == [(1,)]
+
+
+@pytest.mark.peer
+@pytest.mark.slow
+def test_a_host_that_does_not_answer_is_passed_over(own_store) -> None:
+    url = own_store()
+    commit_tasks(url, 1)
+
+    async def main(dead: socket.socket) -> None:
+        both = url.replace("@", f"@127.0.0.1:{dead.getsockname()[1]},")
+        async with relay_of(both) as (moving, source, _):
+            assert await move(moving) == 1
+            dead.accept()[0].close()
+            await source.close()
+            await moving.clean()
+
+    with socket.create_server(("127.0.0.1", 0)) as dead:
+        dead.setblocking(False)
+        asyncio.run(main(dead))
+        with pytest.raises(BlockingIOError):  # the next connection began with the other host
+            dead.accept()
+
+
+@pytest.mark.peer
+@pytest.mark.slow
+def test_a_silent_connection_is_replaced(own_store) -> None:
+    url = own_store()
+    commit_tasks(url, 1)
+
+    async def main() -> None:
+        async with relayed(url) as network, relay_of(network.url) as (moving, _, _):
+            assert await moving.has_table()
+            network.links[0].drops_requests = True
+            with pytest.raises(relay.OutboxError, match="did not answer"):
+                await move(moving)
+            assert await move(moving) == 1
+
+    asyncio.run(main())
+
+
+@pytest.mark.peer
+@pytest.mark.slow
+def test_a_slow_statement_gets_more_time_in_its_next_try(own_store, monkeypatch) -> None:
+    monkeypatch.setattr(postgresql, "SILENCE_SECONDS", 0.1)
+
+    async def main(url: str) -> None:
+        async with relay_of(url) as (_, source, _):
+            for _ in range(10):
+                with suppress(relay.OutboxError):
+                    return await relay.ask(source, "SELECT 1 FROM pg_sleep(0.3)")
+        return None
+
+    assert asyncio.run(main(own_store())) == [(1,)]

@@ -11,10 +11,11 @@ import asyncio
 import os
 import re
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import psycopg
 from psycopg import pq
+from psycopg.adapt import Transformer
 from psycopg.pq.abc import PGresult
 
 from quorate.platforms.sockets import bytes_taken, readable_within
@@ -29,6 +30,8 @@ _KEEPS_OUT: Final = re.compile(
     r'permission denied for database|not permitted to log in|pg_hba\.conf|" does not exist'
 )
 """libpq has no SQLSTATE for a failed login. In other languages, only a password is a sign."""
+
+Answer = TypeVar("Answer")
 
 
 class ConnectionFailedError(Exception):
@@ -111,6 +114,15 @@ class Connection:
         Raises ScriptFailedError, or ConnectionFailedError, also after `patience` seconds in which
         no byte moved. After an error the connection is closed.
         """
+        return await self._run(script, patience, self._value_of)
+
+    async def rows(self, script: bytes, patience: float) -> list[tuple[Any, ...]]:
+        """Do the same as `run`, but return the rows of its last SELECT."""
+        return await self._run(script, patience, self._rows_of)
+
+    async def _run(
+        self, script: bytes, patience: float, answer_of: Callable[[list[PGresult]], Answer]
+    ) -> Answer:
         if not self.is_open:
             raise ConnectionFailedError("the connection has ended")
         self._answered = answered = self._loop.create_future()
@@ -121,7 +133,7 @@ class Connection:
             await answered
             if self._is_unreplicated:
                 raise ConnectionFailedError("the wait for a synchronous standby was cancelled")  # noqa: TRY301  it closes
-            return self._value_of(self._results)
+            return answer_of(self._results)
         except BaseException:
             self._answered = None
             self.close()
@@ -201,17 +213,29 @@ class Connection:
             self.close(f"the server did not answer within {patience:.3g} s")
 
     def _value_of(self, results: list[PGresult]) -> bytes:
-        value = b""
+        selected = self._last_selected(results)
+        return b"" if selected is None else selected.get_value(0, 0) or b""
+
+    def _rows_of(self, results: list[PGresult]) -> list[tuple[Any, ...]]:
+        if (selected := self._last_selected(results)) is None:
+            return []
+        loader = Transformer()
+        loader.set_pgresult(selected)
+        return loader.load_rows(0, selected.ntuples, tuple)
+
+    def _last_selected(self, results: list[PGresult]) -> PGresult | None:
+        """Raises the error of a script that failed."""
+        selected = None
         for result in results:
             if result.status == pq.ExecStatus.TUPLES_OK:
-                value = result.get_value(0, 0) or b""
+                selected = result
             elif result.status != pq.ExecStatus.COMMAND_OK:
                 # Only a failed transaction that is still open proves that nothing was committed.
                 if self.is_open and self._libpq.transaction_status == pq.TransactionStatus.INERROR:
                     code = result.error_field(pq.DiagnosticField.SQLSTATE) or b""
                     raise ScriptFailedError(_message_of(result), code.decode())
                 raise ConnectionFailedError(_message_of(result))
-        return value
+        return selected
 
 
 async def _connect(**parameters: Any) -> psycopg.AsyncConnection[Any]:

@@ -105,9 +105,9 @@ class PostgreSqlStore:
         return [self._address.login(server) for server in range(len(self._address))]
 
     @property
-    def libpq_parameters(self) -> dict[str, str]:
+    def postgresql_address(self) -> Address:
         """How to connect to the store's database, which may have an outbox of tasks too."""
-        return self._address.libpq_parameters()
+        return self._address
 
     @property
     def capabilities(self) -> Capabilities:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from queue import SimpleQueue
-from typing import Any, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from quorate.errors import ConfigurationError, InvalidRequest
 from quorate.runtime.concurrency.stopping import stopping_after
@@ -18,6 +18,9 @@ from quorate.store.credentials import without_password
 from quorate.store.port import Store
 from quorate.tasks.outbox.table import dialect_of, execute
 from quorate.transactions.enlisting.engines import is_django_configured
+
+if TYPE_CHECKING:
+    from quorate.engines.postgresql.address import Address
 
 CLOSE_SECONDS: Final = 2.0
 _Order: TypeAlias = tuple[Sequence[str], Future[Sequence[Any]]]
@@ -108,6 +111,7 @@ class _AsyncEngineSource:
         self.name = _name_of(engine.url)
         self.dialect = dialect_of(engine)
         self._engine = engine
+        self._driver = _Driver(self.dialect)
         self._abandoned: set[asyncio.Task[Sequence[Any]]] = set()
 
     async def run(self, *statements: str) -> Sequence[Any]:
@@ -131,7 +135,9 @@ class _AsyncEngineSource:
     async def _run(self, statements: Sequence[str]) -> Sequence[Any]:
         async with self._engine.connect() as connection:
             await connection.execution_options(isolation_level="AUTOCOMMIT")
-            rows: Sequence[Any] = await connection.run_sync(_run_and_commit, statements)
+            rows: Sequence[Any] = await connection.run_sync(
+                self._driver.run_in_sqlalchemy, statements
+            )
             return rows
 
 
@@ -151,41 +157,41 @@ class _OwnSource:
         """Its connections belong to the client."""
 
 
-class _LibpqSource:
-    """A PostgreSQL, by the parameters of libpq."""
+class _Driver:
+    """Runs statements on a program's own connections, which are in autocommit mode."""
 
-    dialect = "postgresql"
+    def __init__(self, dialect: str) -> None:
+        self._is_serializable: bool | None = None if dialect == "postgresql" else False
 
-    def __init__(self, parameters: Mapping[str, str]) -> None:
-        given = (parameters.get(name, "") for name in ("host", "port", "dbname"))
-        self.name = _address("postgresql", *given)
-        self._parameters: dict[str, Any] = {**parameters, "target_session_attrs": "read-write"}
-        self._connection: Any = None
-        self._in_use = asyncio.Lock()
+    def run(self, connection: object, statements: Sequence[str]) -> Sequence[Any]:
+        if self._is_serializable is None:
+            ((level,),) = execute(connection, "SHOW default_transaction_isolation")
+            self._is_serializable = level == "serializable"
+        if not self._is_serializable:
+            return [execute(connection, each) for each in statements][-1]
+        # Serializable reads would make the application's transactions fail. Not every driver takes
+        # a transaction in one message, so the server has to end that of a frozen worker.
+        execute(connection, "BEGIN ISOLATION LEVEL READ COMMITTED")
+        try:
+            execute(connection, "SET LOCAL idle_in_transaction_session_timeout = '60s'")
+            rows = [execute(connection, each) for each in statements][-1]
+        except Exception:
+            with suppress(Exception):  # it may be broken
+                execute(connection, "ROLLBACK")
+            raise
+        execute(connection, "COMMIT")
+        return rows
 
-    async def run(self, *statements: str) -> Sequence[Any]:
-        import psycopg
-
-        async with self._in_use:
-            if self._connection is None:
-                # Prepared statements would be state in a pooler's session.
-                self._connection = await psycopg.AsyncConnection.connect(
-                    **self._parameters, autocommit=True, prepare_threshold=None
-                )
-            cursor = await self._connection.execute("; ".join(statements))
-            return list(await cursor.fetchall()) if cursor.description else []
-
-    async def close(self) -> None:
-        async with self._in_use:  # the relays of all queues share it
-            connection, self._connection = self._connection, None
-            if connection is not None:
-                await connection.close()
+    def run_in_sqlalchemy(self, connection: Any, statements: Sequence[str]) -> Sequence[Any]:
+        rows = self.run(connection, statements)
+        connection.commit()  # a listener may send BEGIN in spite of AUTOCOMMIT, as for SQLite
+        return rows
 
 
 def sources_of_store(store: Store) -> list[Source]:
     """Return the database that has the store itself, if it is a PostgreSQL."""
-    parameters = getattr(store, "libpq_parameters", None)
-    return [] if parameters is None else [_LibpqSource(parameters)]
+    address = getattr(store, "postgresql_address", None)
+    return [] if address is None else [_of_postgresql(address)]
 
 
 def source_of(database: Any) -> Source:
@@ -218,6 +224,7 @@ def of_django(alias: str) -> BlockingSource:
         raise InvalidRequest(f"Django has no database {alias!r}")
     dialect, settings = dialect_of(connections[alias]), connections[alias].settings_dict
     name = _address(dialect, *(str(settings[each] or "") for each in ("HOST", "PORT", "NAME")))
+    driver = _Driver(dialect)
 
     def run(statements: Sequence[str]) -> Sequence[Any]:
         from django.db import reset_queries
@@ -226,7 +233,7 @@ def of_django(alias: str) -> BlockingSource:
             reset_queries()
             if not connections[alias].get_autocommit():  # the connection is this thread's own
                 connections[alias].set_autocommit(True)
-        return _run_all(connections[alias], statements)
+        return driver.run(connections[alias], statements)
 
     return BlockingSource(name, dialect, run, lambda: connections[alias].close())  # noqa: PLW0108  that of the thread
 
@@ -236,7 +243,7 @@ def _of_url(url: str) -> Source:
         if url.startswith(("postgresql://", "postgres://")):
             from quorate.engines.postgresql.address import Address
 
-            return _LibpqSource(Address(url).libpq_parameters())
+            return _of_postgresql(Address(url))
         from sqlalchemy import create_engine
         from sqlalchemy.exc import ArgumentError
 
@@ -248,22 +255,21 @@ def _of_url(url: str) -> Source:
     raise ConfigurationError(f"{without_password(url)} is no URL of PostgreSQL or of SQLAlchemy")
 
 
+def _of_postgresql(address: Address) -> Source:
+    from quorate.tasks.outbox.postgresql import LibpqSource
+
+    given = (address.libpq_parameters().get(name, "") for name in ("host", "port", "dbname"))
+    return LibpqSource(_address("postgresql", *given), address)
+
+
 def _of_engine(engine: Any, disconnect: Callable[[], object] = lambda: None) -> BlockingSource:
+    driver = _Driver(dialect_of(engine))
+
     def run(statements: Sequence[str]) -> Sequence[Any]:
         with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
-            return _run_and_commit(connection, statements)
+            return driver.run_in_sqlalchemy(connection, statements)
 
     return BlockingSource(_name_of(engine.url), dialect_of(engine), run, disconnect)
-
-
-def _run_and_commit(connection: Any, statements: Sequence[str]) -> Sequence[Any]:
-    rows = _run_all(connection, statements)
-    connection.commit()  # a listener may send BEGIN in spite of AUTOCOMMIT, as is usual for SQLite
-    return rows
-
-
-def _run_all(connection: object, statements: Sequence[str]) -> Sequence[Any]:
-    return [execute(connection, each) for each in statements][-1]
 
 
 def _name_of(url: Any) -> str:
