@@ -8,6 +8,7 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import asynccontextmanager, closing, suppress
+from uuid import uuid4
 
 import psycopg
 import pytest
@@ -15,7 +16,14 @@ from sqlalchemy import create_engine, event
 from sqlalchemy.ext.asyncio import create_async_engine
 from tests.engines.conftest import started
 from tests.engines.postgresql_servers import catch_up, crash, relayed, url_of
-from tests.tasks.test_outbox import Database, notes, own_store, ships
+from tests.tasks.test_outbox import (
+    Database,
+    assert_only_committed_run,
+    notes,
+    own_store,
+    ran,
+    ships,
+)
 from tests.tasks.world import in_world
 from tests.transactions.databases.servers import Standby
 
@@ -282,3 +290,40 @@ def test_a_slow_statement_gets_more_time_in_its_next_try(own_store, monkeypatch)
         return None
 
     assert asyncio.run(main(own_store())) == [(1,)]
+
+
+@pytest.mark.slow
+@in_world
+async def test_large_rows_arrive_over_a_thin_link(world) -> None:
+    class Far(Database):
+        async def run(self, *statements: str):
+            rows = await super().run(*statements)
+            await asyncio.sleep(len(str(rows)) / 50_000)
+            return rows
+
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
+        create_outbox(connection)
+        for each in range(20):
+            size = 300_000 if each % 2 else 1
+            quorate.task(notes).start_in(connection, (each, "x" * size))
+        world.tasks._outboxes.add(Far(connection))
+        seen = []
+        await world.tasks._outboxes.each_row(lambda task_id, _: seen.append(task_id))
+        assert len(seen) == 20
+        world.worker(concurrency=1).tasks._outboxes.add(Far(connection))
+        await asyncio.sleep(150)
+        assert sorted(each for each, _ in world.notes) == list(range(20))
+        assert table.take_all(connection) == []
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("driver", ["postgresql+psycopg2", "mysql+pymysql"])
+def test_large_and_small_rows_are_moved_from_each_server(databases, driver: str) -> None:
+    task, orders = ships.using(queue=uuid4().hex), ["a" * 500_000, "b" * 500_000, "c"]
+    engine = create_engine(databases(driver))
+    with engine.begin() as connection:
+        create_outbox(connection)
+        ids = [task.start_in(connection, each) for each in orders]
+    ran.clear()
+    assert_only_committed_run(task, "memory:", engine, ids, orders)
+    engine.dispose()

@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from quorate.ledger.task_records import QUEUE_NAME
 from quorate.store.port import Store
 from quorate.tasks.inspection import ownership_of
-from quorate.tasks.outbox.relay import PAGE, OutboxError, Relay, Tables, ask, has_own_table
+from quorate.tasks.outbox.relay import (
+    OutboxError,
+    Relay,
+    Row,
+    Tables,
+    ask,
+    has_own_table,
+    page_of,
+    portions_of,
+    with_tasks,
+)
 from quorate.tasks.outbox.sources import Source, sources_of_store
 from quorate.tasks.outbox.table import TABLE, start_in_row
 from quorate.tasks.queue import TaskQueue
@@ -86,10 +96,11 @@ class Outboxes:
             for (name,) in await ask(source, f"SELECT DISTINCT queue FROM {TABLE}"):
                 seq = 0
                 while QUEUE_NAME.fullmatch(name) and (rows := await _page(source, name, seq)):
-                    seq = int(rows[-1][0])
-                    for _, number, task in rows:
-                        with suppress(ValueError, msgspec.DecodeError):  # workers report it
-                            visit(f"{name}-{number}", start_in_row(task))
+                    seq = rows[-1].seq
+                    for portion in portions_of(rows):
+                        for row in await with_tasks(source, name, portion):
+                            with suppress(ValueError, msgspec.DecodeError):  # workers report it
+                                visit(f"{name}-{row.number}", start_in_row(row.task))
 
         await self._visit(read)
 
@@ -105,6 +116,5 @@ class Outboxes:
                 await source.close()  # programs that look now and then must not keep a connection
 
 
-async def _page(source: Source, queue: str, after: int) -> Sequence[Any]:
-    wanted = f"queue = '{queue}' AND seq > {after} ORDER BY seq LIMIT {PAGE}"
-    return await ask(source, f"SELECT seq, number, task FROM {TABLE} WHERE {wanted}")
+async def _page(source: Source, queue: str, after: int) -> list[Row]:
+    return await page_of(source, queue, f"seq > {after} ORDER BY seq")

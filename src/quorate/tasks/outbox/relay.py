@@ -51,6 +51,9 @@ LOOKBACK_SECONDS: Final = 1.0
 rows of a moment ago, and not to the beginning: there an old snapshot keeps all deleted rows."""
 MOVES_PER_COMMIT: Final = 20
 SHARED_ROW_BYTES: Final = 16 * 1024
+"""A larger task gets a commit of its own, and does not come with its page."""
+PORTION_BYTES: Final = 1024 * 1024
+"""How much of such tasks is read at once, so that it arrives in time on a thin link."""
 FULL_READ_SHARE: Final = 50
 """Full reads find the rows of longer transactions, and high priorities behind a backlog. They take
 at most 1/50 of the time."""
@@ -68,6 +71,17 @@ Tables: TypeAlias = dict[tuple[str, int], Source]
 
 class OutboxError(Exception):
     """The outbox can't be read or changed."""
+
+
+class Row(NamedTuple):
+    """A row of the table."""
+
+    seq: int
+    number: str
+    task: str
+    """Empty if it is large, until `with_tasks` has read it."""
+    task_bytes: int
+    age_ms: int
 
 
 class _Move(NamedTuple):
@@ -157,7 +171,7 @@ class Relay:
         self._clean_at = min(self._clean_at, now() + CLEAN_SECONDS)
         try:
             is_moved = await self._move_rows(rows, when)
-        except QuorateError:
+        except (QuorateError, OutboxError):
             self._full_read_at = 0.0
             raise
         if not is_moved:
@@ -226,7 +240,7 @@ class Relay:
             self._epoch = 0 if found is None else found.mod_revision
         return mod_revision(self._epoch_key) == self._epoch
 
-    async def _read(self) -> Sequence[Any]:
+    async def _read(self) -> list[Row]:
         now, seen = asyncio.get_running_loop().time, self._seen
         began, new = now(), _none_of((*self._moved, *self._unreadable))
         while len(seen) > 1 and seen[1][0] <= began - LOOKBACK_SECONDS:
@@ -237,31 +251,34 @@ class Relay:
             rows = await self._select(f"seq > 0{new} ORDER BY priority DESC, seq")
             self._full_read_at = now() + (now() - began) * FULL_READ_SHARE
             if len(rows) == PAGE:  # there are more, and the next reads begin with these
-                self._seen = deque([(0.0, min(seen[0][1], *(row[0] for row in rows)))])
+                self._seen = deque([(0.0, min(seen[0][1], *(row.seq for row in rows)))])
                 return rows
-        if (highest := max((row[0] for row in rows), default=0)) > seen[-1][1]:
+        if (highest := max((row.seq for row in rows), default=0)) > seen[-1][1]:
             seen.append((began, highest))
         return rows
 
-    async def _select(self, wanted: str) -> Sequence[Any]:
-        dialect = DIALECTS[self._source.dialect]
-        return await ask(
-            self._source,
-            f"SELECT seq, number, task, {dialect.age_ms} FROM {TABLE} WHERE {dialect.is_primary} "
-            f"AND queue = '{self._queue.name}' AND {wanted} LIMIT {PAGE}",
-        )
+    async def _select(self, wanted: str) -> list[Row]:
+        is_primary = DIALECTS[self._source.dialect].is_primary
+        return await page_of(self._source, self._queue.name, f"{is_primary} AND {wanted}")
 
-    async def _move_rows(self, rows: Sequence[Any], when: list[Compare]) -> bool:
+    async def _move_rows(self, rows: list[Row], when: list[Compare]) -> bool:
         """Store the tasks of rows. Return False if a condition did not hold for some."""
         store_ms = await now_ms(self._store)
+        # In the order of the inserts, so that the first one gets a name.
+        for portion in portions_of(sorted(rows)):
+            whole = await with_tasks(self._source, self._queue.name, portion)
+            if not await self._move_portion(whole, when, store_ms):
+                return False
+        return True
+
+    async def _move_portion(self, rows: list[Row], when: list[Compare], store_ms: int) -> bool:
         alone: list[list[_Move]] = []
         together: list[_Move] = []
-        # In the order of the inserts, so that the first one gets a name.
-        for seq, number, task, age_ms in sorted(map(tuple, rows)):
+        for seq, number, task, _, age_ms in rows:
             if (start := self._start_in(seq, number, task)) is not None:
-                marker, created_ms = self._marker(number), store_ms - max(int(age_ms), 0)
+                marker, created_ms = self._marker(number), store_ms - max(age_ms, 0)
                 writes = (*start.operations(self._queue.keys, number, created_ms), Put(marker, b""))
-                move = _Move(number, int(seq), Commit((version(marker) == 0,), writes))
+                move = _Move(number, seq, Commit((version(marker) == 0,), writes))
                 # A commit checks all names before it writes one.
                 if start.call.name or len(task) > SHARED_ROW_BYTES:
                     alone.append([move])
@@ -298,6 +315,43 @@ async def has_own_table(source: Source, tables: Tables) -> bool:
     if not found or found[0][0] is None:
         return bool(found)
     return tables.setdefault((source.name, found[0][0]), source) is source
+
+
+async def page_of(source: Source, queue: str, wanted: str) -> list[Row]:
+    """Return a queue's first rows by a condition and an order, but without large tasks."""
+    dialect = DIALECTS[source.dialect]
+    small = f"CASE WHEN {dialect.task_bytes} <= {SHARED_ROW_BYTES} THEN task ELSE '' END"
+    rows = await ask(
+        source,
+        f"SELECT seq, number, {small}, {dialect.task_bytes}, {dialect.age_ms} FROM {TABLE} "
+        f"WHERE queue = '{queue}' AND {wanted} LIMIT {PAGE}",
+    )
+    return [Row(int(seq), number, task, int(size), int(ms)) for seq, number, task, size, ms in rows]
+
+
+def portions_of(rows: list[Row]) -> list[list[Row]]:
+    """Split a page, so that each part lacks at most `PORTION_BYTES`, or one task."""
+    portions: list[list[Row]] = [[]]
+    lacking = 0
+    for row in rows:
+        size = 0 if row.task else row.task_bytes
+        if lacking and lacking + size > PORTION_BYTES:
+            portions.append([])
+            lacking = 0
+        portions[-1].append(row)
+        lacking += size
+    return portions
+
+
+async def with_tasks(source: Source, queue: str, rows: list[Row]) -> list[Row]:
+    """Return rows with their large tasks, except for those that were deleted meanwhile."""
+    if not (seqs := ", ".join(str(row.seq) for row in rows if not row.task)):
+        return rows
+    wanted = f"{DIALECTS[source.dialect].is_primary} AND queue = '{queue}' AND seq IN ({seqs})"
+    found = await ask(source, f"SELECT seq, number, task FROM {TABLE} WHERE {wanted}")
+    tasks = {(row.seq, row.number): row.task for row in rows if row.task}
+    tasks |= {(int(seq), number): task for seq, number, task in found}
+    return [row._replace(task=tasks[row[:2]]) for row in rows if row[:2] in tasks]
 
 
 async def ask(source: Source, statement: str) -> Sequence[Any]:

@@ -37,6 +37,7 @@ class Dialect(NamedTuple):
     delete: str = f"DELETE FROM {TABLE}"
     before_each: tuple[str, ...] = ()
     """What a worker runs before each of its statements."""
+    task_bytes: str = "length(task)"
     server: str = "0"
     """A number that is another one after a failover, where the database may have the store too."""
     durably: str = "1 = 1"
@@ -79,6 +80,7 @@ DIALECTS: Final = {
         f"SELECT found::oid::bigint FROM to_regclass('{TABLE}') AS found WHERE found IS NOT NULL",
         "extract(epoch FROM clock_timestamp() - created) * 1000",
         "NOT pg_is_in_recovery()",
+        task_bytes="octet_length(task)",  # `length` would read all of it
         server="(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint",
         durably="CASE current_setting('synchronous_commit') WHEN 'off' "
         "THEN set_config('synchronous_commit', 'on', true) = 'on' ELSE true END",
