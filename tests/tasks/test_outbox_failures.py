@@ -327,3 +327,52 @@ def test_large_and_small_rows_are_moved_from_each_server(databases, driver: str)
     ran.clear()
     assert_only_committed_run(task, "memory:", engine, ids, orders)
     engine.dispose()
+
+
+@pytest.fixture
+def role_named_as_the_store(own_store) -> tuple[str, str]:
+    """The URL of a database, and that of its store. PostgreSQL looks in `"$user"` first."""
+    url, role = own_store(), f"role_{uuid4().hex}"
+    ask(url, f"CREATE ROLE {role} LOGIN")
+    ask(url, f"ALTER DATABASE {url.rpartition('/')[2]} OWNER TO {role}")
+    ask(url, f"GRANT CREATE ON SCHEMA public TO {role}")
+    url = url.replace("postgres@", f"{role}@")
+    return url, f"{url}?schema={role}"
+
+
+@pytest.mark.peer
+def test_the_stores_schema_gets_no_outbox_that_hides_another(role_named_as_the_store) -> None:
+    url, store_url = role_named_as_the_store
+    commit_tasks(url, 1)
+    with quorate.Client(store_url) as client:
+        client.kv.put("the store", "exists")
+        commit_tasks(url, 2)
+        assert [each.ready for each in client.tasks.queues()] == [2]
+    assert ask(url, "SELECT count(*) FROM public.quorate_outbox") == [(2,)]
+
+
+@pytest.mark.peer
+def test_an_outbox_that_an_earlier_release_has_hidden_is_read(role_named_as_the_store) -> None:
+    url, store_url = role_named_as_the_store
+    ids = commit_tasks(url, 1)
+
+    async def main() -> None:
+        async with AsyncClient(store_url) as client:
+            await client.kv.put("the store", "exists")
+            ask(url, "CREATE TABLE quorate_outbox (LIKE public.quorate_outbox INCLUDING ALL)")
+            ids.extend(commit_tasks(url, 2))
+            assert [each.ready for each in await client.tasks.queues()] == [2]
+            working = asyncio.create_task(client.tasks.work("default"))
+            assert [await client.tasks.result(each, 60) for each in ids] == [1, 2]
+            working.cancel()
+
+    asyncio.run(main())
+
+
+@pytest.mark.peer
+def test_another_schema_gets_an_outbox_of_its_own(own_store) -> None:
+    url = own_store()
+    commit_tasks(url, 1)
+    ask(url, "CREATE SCHEMA tenant")
+    commit_tasks(f"{url}?options=-csearch_path%3Dtenant,public", 2)
+    assert ask(url, "SELECT count(*) FROM tenant.quorate_outbox") == [(1,)]

@@ -15,16 +15,21 @@ SILENCE_SECONDS: Final = 5.0
 """A server that is silent for so long is given up. It may only be slow, as with a large backlog:
 so the next try gets twice the time, and each answer takes a little of that back."""
 SILENCE_SECONDS_MAX: Final = 60.0
+WITHOUT_OWN_SCHEMA: Final = (
+    "SELECT set_config('search_path', "
+    """replace(current_setting('search_path'), '"$user"', 'pg_catalog'), true)"""
+)
 
 
 class LibpqSource:
-    """The server of an address that takes writes."""
+    """The server of an address that takes writes. Its transactions begin with `first`."""
 
     dialect = "postgresql"
 
-    def __init__(self, name: str, address: Address) -> None:
+    def __init__(self, name: str, address: Address, *first: str) -> None:
         self.name = name
         self._address = address
+        self._first = first
         self._connection: Connection | None = None
         self._preferred = 0
         self._patience = SILENCE_SECONDS
@@ -40,6 +45,7 @@ class LibpqSource:
                 "BEGIN ISOLATION LEVEL READ COMMITTED",
                 # A server's process that waits for a lock does not notice that we gave up.
                 f"SET LOCAL lock_timeout = {round(self._patience * 900)}",
+                *self._first,
                 *statements,
                 "COMMIT",
             )

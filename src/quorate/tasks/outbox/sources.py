@@ -190,8 +190,16 @@ class _Driver:
 
 def sources_of_store(store: Store) -> list[Source]:
     """Return the database that has the store itself, if it is a PostgreSQL."""
-    address = getattr(store, "postgresql_address", None)
-    return [] if address is None else [_of_postgresql(address)]
+    if (address := getattr(store, "postgresql_address", None)) is None:
+        return []
+    from quorate.tasks.outbox.postgresql import WITHOUT_OWN_SCHEMA
+
+    sources = [_of_postgresql(address)]
+    with suppress(KeyError, OSError):  # the default role is the account's name, which it may lack
+        *_, role = address.login(0)
+        if role == address.schema:  # an outbox in that schema hides the one that other roles write
+            sources.append(_of_postgresql(address, WITHOUT_OWN_SCHEMA))
+    return sources
 
 
 def source_of(database: Any) -> Source:
@@ -255,11 +263,11 @@ def _of_url(url: str) -> Source:
     raise ConfigurationError(f"{without_password(url)} is no URL of PostgreSQL or of SQLAlchemy")
 
 
-def _of_postgresql(address: Address) -> Source:
+def _of_postgresql(address: Address, *first: str) -> Source:
     from quorate.tasks.outbox.postgresql import LibpqSource
 
     given = (address.libpq_parameters().get(name, "") for name in ("host", "port", "dbname"))
-    return LibpqSource(_address("postgresql", *given), address)
+    return LibpqSource(_address("postgresql", *given), address, *first)
 
 
 def _of_engine(engine: Any, disconnect: Callable[[], object] = lambda: None) -> BlockingSource:

@@ -54,6 +54,12 @@ _IN_POSTGRESQL: Final = f"""CREATE TABLE IF NOT EXISTS {TABLE} (
     created timestamptz NOT NULL DEFAULT clock_timestamp(),
     PRIMARY KEY (queue, seq)
 )"""
+_UNLESS_IT_HIDES_ONE: Final = f"""DO $$ BEGIN
+    IF to_regclass('{TABLE}') IS NULL
+        OR to_regclass(quote_ident(current_schema()) || '.quorate_format') IS NULL
+    THEN {_IN_POSTGRESQL}; END IF;
+END $$"""
+"""A new store's schema moves to the front of the search path of a role with the same name."""
 _IN_MYSQL: Final = f"""CREATE TABLE IF NOT EXISTS {TABLE} (
     seq bigint AUTO_INCREMENT PRIMARY KEY,
     queue varchar(36) NOT NULL,
@@ -76,7 +82,7 @@ _IN_SQLITE: Final = f"""CREATE TABLE IF NOT EXISTS {TABLE} (
 DIALECTS: Final = {
     "postgresql": Dialect(
         # Two creations at the same time would collide.
-        ("SELECT pg_advisory_xact_lock(1903521650, 0)", _IN_POSTGRESQL),
+        ("SELECT pg_advisory_xact_lock(1903521650, 0)", _UNLESS_IT_HIDES_ONE),
         f"SELECT found::oid::bigint FROM to_regclass('{TABLE}') AS found WHERE found IS NOT NULL",
         "extract(epoch FROM clock_timestamp() - created) * 1000",
         "NOT pg_is_in_recovery()",
