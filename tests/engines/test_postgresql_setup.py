@@ -236,6 +236,28 @@ def test_the_functions_change_only_with_an_upgrade() -> None:
 
 
 @pytest.mark.peer
+def test_no_store_is_created_that_would_hide_a_table_from_its_role(postgresql_url: str) -> None:
+    role = schema_of(postgresql_url)
+    url = as_new_role(postgresql_url, f'search_path = "$user", {role}_shop')
+    sql(
+        postgresql_url,
+        f"CREATE SCHEMA {role} AUTHORIZATION {role};"
+        f"CREATE SCHEMA {role}_shop AUTHORIZATION {role};"
+        f"CREATE TABLE {role}_shop.sessions (); GRANT SELECT ON {role}_shop.sessions TO {role}",
+    )
+    with (
+        quorate.Client(url) as client,
+        pytest.raises(ConfigurationError, match=rf"would hide {role}_shop\.sessions.*\?schema="),
+    ):
+        client.kv.put("k", "v")
+    assert sql(postgresql_url, "SELECT to_regclass('sessions')") == [(None,)]
+    for change in ("REVOKE SELECT ON {0}_shop.sessions FROM {0}", "GRANT pg_read_all_data TO {0}"):
+        sql(postgresql_url, change.format(role))  # first it hides nothing, and then it exists
+        with quorate.Client(url) as client:
+            client.kv.put("k", "v")
+
+
+@pytest.mark.peer
 def test_a_schema_with_other_tables_of_our_names_is_left_alone(postgresql_url: str) -> None:
     sql(postgresql_url, f"CREATE SCHEMA {schema_of(postgresql_url)}; CREATE TABLE sessions ()")
     with (

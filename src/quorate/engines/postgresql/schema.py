@@ -31,6 +31,8 @@ TABLE_IN_USE: Final = "55P03"
 DISK_FULL: Final = "53100"
 DUPLICATES: Final = ("42P07", "42710", "42723")
 """A table, a type or a function of this name exists."""
+WOULD_HIDE: Final = "QH001"
+"""Our own SQLSTATE: a new store's table would hide another one."""
 LOCK_CLASS: Final = 1903521650
 """The first half of our advisory locks: "quor". The second is a store's, or 0 for creating one."""
 
@@ -41,6 +43,27 @@ _IS_SUBSCRIBER: Final = (
     "AND NOT EXISTS (SELECT FROM server_run))"
 )
 """Whether logical replication writes the tables, and no client has taken them over before."""
+_REFUSE_TO_HIDE: Final = f"""
+    DECLARE
+        store name := current_schema();
+        hidden text;
+    BEGIN
+        PERFORM set_config('search_path', reset_val, true)
+        FROM pg_settings WHERE name = 'search_path';
+        SELECT string_agg(later.name || '.' || other.relname, ', ') INTO hidden
+        FROM unnest(current_schemas(false)) WITH ORDINALITY AS later (name, place)
+        JOIN pg_namespace AS theirs ON theirs.nspname = later.name
+        JOIN pg_class AS other ON other.relnamespace = theirs.oid
+        JOIN pg_class AS own ON own.relname = other.relname
+        JOIN pg_namespace AS ours ON ours.oid = own.relnamespace AND ours.nspname = store
+        WHERE later.place > array_position(current_schemas(false), store)
+            AND own.xmin = pg_current_xact_id()::xid AND other.relkind IN ('r', 'p', 'v', 'm', 'f')
+            AND has_table_privilege(other.oid, 'SELECT, INSERT, UPDATE, DELETE');
+        IF hidden IS NOT NULL THEN
+            RAISE EXCEPTION USING ERRCODE = '{WOULD_HIDE}', MESSAGE = hidden;
+        END IF;
+    END;"""  # noqa: S608  constants
+"""Ends a creation. The default search path begins with the schema that has the role's name."""
 
 logger: Final = logging.getLogger("quorate.client")
 
@@ -152,7 +175,7 @@ class Schema:
                 IF NOT {self._exists} THEN
                     CREATE TABLE "{self._name}".quorate_format (version integer PRIMARY KEY);
                     INSERT INTO "{self._name}".quorate_format VALUES ({FORMAT});
-                    {_executed("tables")} {_upgrades()}
+                    {_executed("tables")} {_upgrades()} {_REFUSE_TO_HIDE}
                 END IF;
             END $create$"""  # noqa: S608  the name is safe
         try:
@@ -165,6 +188,11 @@ class Schema:
                 ) from None
             if kind := {READ_ONLY: PermissionDenied, DISK_FULL: DiskFull}.get(error.code):
                 raise kind(f"can't create the store in the schema {self._name}: {error}") from None
+            if error.code == WOULD_HIDE:
+                raise ConfigurationError(
+                    f"a store in the schema {self._name} would hide {error} from this role, whose "
+                    "search_path has that schema first: choose another with ?schema= in the URL"
+                ) from None
             if error.code in DUPLICATES:
                 raise ConfigurationError(
                     f"the schema {self._name} is used by something else ({error}): choose another "
