@@ -29,7 +29,7 @@ class ThinLink:
 
     def __init__(self) -> None:
         self.url, self.is_thin = "", False
-        self.connections = self.open = self.carried_slowly = 0
+        self.connections = self.open = self.carried = self.carried_slowly = 0
 
     async def serve(self, port: int, reader, writer) -> None:
         self.connections += 1
@@ -42,6 +42,7 @@ class ThinLink:
         with suppress(OSError):
             while not writer.is_closing() and (data := await reader.read(PIECE)):
                 writer.write(data)
+                self.carried += len(data)
                 if self.is_thin:
                     self.carried_slowly += len(data)
                     await asyncio.sleep(len(data) / RATE)
@@ -66,6 +67,8 @@ async def transfer(client: AsyncClient, how: str) -> None:
         await client.kv.put("large", VALUE)
     elif how == "get":
         assert (await client.kv.get("large")).value == VALUE
+    elif how == "range":
+        assert (await client.kv.range(prefix="large")).items[0].value == VALUE
     else:
         async with client.queue("large jobs").take() as job:
             assert job.value == VALUE
@@ -113,3 +116,34 @@ def test_on_zookeeper_a_connection_that_carries_data_is_kept(
             assert link.connections == before
 
     asyncio.run(body(shared_servers.zookeeper()))
+
+
+@pytest.mark.parametrize("how", ["put", "get", "range", "watch"])
+def test_on_etcd_a_transfer_is_not_begun_again_and_renewals_overtake_it(
+    shared_servers: SharedServers, how: str
+) -> None:
+    async def body(url: str) -> None:
+        async with thin_link(url) as link, AsyncClient(link.url, timeout=PATIENCE) as client:
+            revision = await client.kv.put("large", VALUE)
+            lease, link.is_thin = (await client.kv.grant(PATIENCE)).id, True
+            told: list[bool] = []
+            client.follow_connection(told.append)
+            before = link.carried
+
+            async def watch() -> None:
+                async for event in client.kv.watch("large", from_revision=revision):
+                    assert event.kv.value == VALUE
+                    return
+
+            moving = asyncio.create_task(watch() if how == "watch" else transfer(client, how))
+            # That outlasts the patience of reads and watches, and the read of the seal.
+            for seconds in range(1, 6):
+                await eventually(lambda: link.carried_slowly > seconds * RATE)  # noqa: B023  awaited here
+                await client.kv.keep_alive(lease)
+            assert link.carried_slowly < len(VALUE)
+            link.is_thin = False
+            await moving
+            assert link.carried - before < 1.1 * len(VALUE)
+            assert False not in told
+
+    asyncio.run(asyncio.wait_for(body(shared_servers.etcd()), PATIENCE))

@@ -2,14 +2,18 @@
 
 All servers give linearizable answers, so any will do. A call that may be repeated goes to the next
 server until its deadline. Other calls are sent again only if they surely reached no server.
+
+On a thin link, a large value blocks its connection for seconds, and gRPC does not tell that it is
+arriving. So each server has a second connection for small calls: for those on which leases depend,
+and to ask whether a server that has not answered yet still works.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -35,8 +39,10 @@ from quorate.errors import (
     Unauthenticated,
     Unavailable,
 )
+from quorate.runtime.concurrency.tasks import ignore_error, wait_for_one
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.connection import ServerConnection
+from quorate.store.ownership import OWNERSHIP
 
 # etcd's errors (its `api/v3rpc/rpctypes/error.go`), and ours.
 
@@ -122,7 +128,11 @@ _OPTIONS: Final = (
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 3_000),
 )
+_SECOND_CONNECTION: Final = ("quorate.connection", 2)
+"""gRPC shares a connection among the channels that have the same options."""
 _LOG_IN: Final = "Auth/Authenticate"
+_RANGE: Final = "KV/Range"
+_STATUS: Final = "Maintenance/Status"
 _Metadata = tuple[tuple[str, str], ...]
 
 
@@ -146,7 +156,8 @@ class Endpoints:
         """None: log in before the next call. Empty: the servers require no login."""
         self._logging_in = asyncio.Lock()
         self._timeout = timeout
-        self._channels: dict[str, Channel] = {}
+        self._channels: dict[tuple[str, bool], Channel] = {}
+        """By the address, and whether it is for small calls."""
         self._old_channels: list[Channel] = []
         """Connections with TLS files that have changed since. Their calls may go on."""
         self.turn = 0
@@ -167,14 +178,19 @@ class Endpoints:
         deadline = loop.time() + self._timeout
         patience = ATTEMPT_SECONDS
         while True:
-            left = deadline - loop.time()
+            left = max(deadline - loop.time(), 0.001)
             try:
-                return await self._call(method, request, min(patience, max(left, 0.001)))
+                if method != _RANGE or _is_small(method, request):
+                    return await self._call(method, request, min(patience, left))
+                # A page leaves time to ask for a shorter one.
+                is_page = request.limit > 1 and not request.sort_order
+                seconds = min(max(patience, left / 2), left) if is_page else left
+                return await self._call(method, request, seconds, patience)
             except AioRpcError as error:
                 if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                     # It may be a large answer, and not a server that hangs.
                     patience *= 2
-                    if method == "KV/Range" and not request.sort_order:
+                    if method == _RANGE and not request.sort_order:
                         request.limit = -(-request.limit // SHORTER_PAGES)
                 self._raise_refusal(error)
                 if loop.time() + RETRY_SECONDS >= deadline:
@@ -206,7 +222,7 @@ class Endpoints:
     ) -> StreamStreamCall[Any, Any]:
         """Open a bidirectional stream to the server in use."""
         rpc = _rpc(method)
-        call = self._channel().stream_stream(
+        call = self._channel(self.turn).stream_stream(
             rpc.path,
             request_serializer=_serialize,
             response_deserializer=rpc.response.FromString,
@@ -244,26 +260,55 @@ class Endpoints:
         etcd before 3.4.25 and 3.5.8 says it too early (its issue 15220).
         """
         try:
-            status = await self._call(
-                "Maintenance/Status", MESSAGES["StatusRequest"](), ATTEMPT_SECONDS
-            )
+            status = await self._call(_STATUS, MESSAGES["StatusRequest"](), ATTEMPT_SECONDS)
         except AioRpcError as error:
             # Since 3.5.28, only root may ask.
             return PERMISSION_DENIED in (error.details() or "")
         release = tuple(int(part) for part in re.findall(r"\d+", status.version)[:3])
         return release >= (3, 5, 8) or (3, 4, 25) <= release < (3, 5)
 
-    async def _call(self, method: str, request: Any, seconds: float) -> Any:
-        metadata = () if method == _LOG_IN else await self.metadata()
-        rpc, turn = _rpc(method), self.turn
+    async def while_working(
+        self, answer: asyncio.Future[Any], turn: int, metadata: _Metadata, patience: float
+    ) -> None:
+        """Wait for an answer. Raises AioRpcError if the server shows no life for `patience`."""
+        await wait_for_one(patience / 2, answer)
+        while not answer.done():
+            request = MESSAGES["RangeRequest"](key=OWNERSHIP, count_only=True)
+            with _running(self._send(_RANGE, request, patience / 2, turn, metadata)) as sign:
+                await wait_for_one(None, answer, sign)
+            try:
+                if not answer.done():
+                    sign.result()
+            except AioRpcError as error:
+                if not _is_answer(error):
+                    raise
+            if not answer.done():
+                await wait_for_one(patience / 2, answer)
+
+    async def _send(
+        self, method: str, request: Any, seconds: float, turn: int, metadata: _Metadata
+    ) -> Any:
+        rpc = _rpc(method)
         # On the wire, a stream with one request and one answer equals a plain call.
-        call = self._channel().unary_unary(
+        call = self._channel(turn, is_small=_is_small(method, request)).unary_unary(
             rpc.path,
             request_serializer=_serialize,
             response_deserializer=rpc.response.FromString,
         )
+        return await call(request, timeout=seconds, metadata=metadata)
+
+    async def _call(self, method: str, request: Any, seconds: float, patience: float = 0) -> Any:
+        """Make one attempt. With `patience`, it ends early if the server does not work."""
+        metadata = () if method == _LOG_IN else await self.metadata()
+        turn = self.turn
+        sending = self._send(method, request, seconds, turn, metadata)
         try:
-            answer: Any = await call(request, timeout=seconds, metadata=metadata)
+            if patience:
+                with _running(sending) as reading:
+                    await self.while_working(reading, turn, metadata, patience)
+                answer = reading.result()
+            else:
+                answer = await sending
         except AioRpcError as error:
             self.note_failure(error, turn)
             raise
@@ -319,20 +364,39 @@ class Endpoints:
     def _address(self, turn: int) -> str:
         return self._addresses[turn % len(self._addresses)]
 
-    def _channel(self) -> Channel:
-        address = self._address(self.turn)
-        channel = self._channels.get(address)
+    def _channel(self, turn: int, *, is_small: bool = False) -> Channel:
+        address = self._address(turn)
+        channel = self._channels.get((address, is_small))
         if channel is None:
+            options = (*_OPTIONS, _SECOND_CONNECTION) if is_small else _OPTIONS
             if self._credentials is None:
-                channel = insecure_channel(address, options=_OPTIONS)
+                channel = insecure_channel(address, options=options)
             else:
-                channel = secure_channel(address, self._credentials, options=_OPTIONS)
-            self._channels[address] = channel
+                channel = secure_channel(address, self._credentials, options=options)
+            self._channels[address, is_small] = channel
         return channel
 
     def _explain(self, method: str, error: AioRpcError) -> str:
         servers = ", ".join(self._addresses)
         return f"etcd {method} got no answer from {servers}: {error.details() or error.code().name}"
+
+
+@contextmanager
+def _running(call: Awaitable[Any]) -> Iterator[asyncio.Future[Any]]:
+    """Run a call beside a block, and cancel it at the end."""
+    task = asyncio.ensure_future(call)
+    task.add_done_callback(ignore_error)
+    try:
+        yield task
+    finally:
+        task.cancel()
+
+
+def _is_small(method: str, request: Any) -> bool:
+    """Return True for calls that must not wait behind a large value. Renewals need the seal."""
+    if method == _RANGE:
+        return bool(request.key == OWNERSHIP and not request.range_end)
+    return method in ("Lease/LeaseKeepAlive", _STATUS)
 
 
 def _is_answer(error: AioRpcError) -> bool:

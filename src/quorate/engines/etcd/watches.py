@@ -2,9 +2,9 @@
 
 Invariants: a silent server is left. A process that hangs keeps its connections, and gRPC's pings
 notice that only after a minute. So after a silence the server is asked to open one more watch,
-which every etcd answers. And a quiet watch keeps up with the revision, so that compaction does not
-end it: for this the server is asked for its progress. Source: etcd,
-`server/etcdserver/api/v3rpc/watch.go`.
+which every etcd answers. That answer may be behind a large event, so a server that works otherwise
+gets more time. And a quiet watch keeps up with the revision, so that compaction does not end it:
+for this the server is asked for its progress. Source: etcd, `server/etcdserver/api/v3rpc/watch.go`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from itertools import groupby
 from typing import Any, Final
@@ -25,12 +25,17 @@ from quorate.engines.etcd.translation import FROM_KEY, bounds, event
 from quorate.engines.resumable_watch import ResumableWatch
 from quorate.engines.validation import open_watch
 from quorate.errors import Compacted, PermissionDenied, QuorateError, Refused, Unauthenticated
-from quorate.runtime.concurrency.tasks import TaskScope, ignore_error, shielded
+from quorate.runtime.concurrency.tasks import TaskScope, ignore_error, wait_for_one
 from quorate.store.types import WatchBatch, WatchDetail, WatchRequest
 
 RETRY_SECONDS: Final = 0.1
 SILENCE_SECONDS: Final = 2.0
 """After this much silence a server has to show that it works; after as much again it is left."""
+TRANSFER_SECONDS: Final = 30.0
+"""How long a response of a server that works may take at first."""
+FACTOR_MAX: Final = 128
+PATIENCE_MAX: Final = 16.0
+"""On a full link, even a sign of life may take seconds."""
 NO_WATCH: Final = -1
 """The id in answers about all watches, and since 3.4.22 and 3.5.6 about refused ones."""
 
@@ -52,6 +57,8 @@ class EtcdWatches:
         self._asked_for: tuple[int, ...] = ()
         """The watches of which the next answer about progress is true."""
         self._trusts_progress: bool | None = None
+        self._factor = 1
+        """Of the waiting times. It doubles with each silence, so that a slow event arrives too."""
         self._refused_once: dict[ResumableWatch, None] = {}
         """Watches that were refused once, and are tried again with a new login."""
 
@@ -116,8 +123,20 @@ class EtcdWatches:
         metadata = await self._endpoints.metadata()
         turn = self._endpoints.turn
         call = self._endpoints.stream("Watch/Watch", _iterate(requests), metadata)
+
+        async def on_silence(reading: asyncio.Future[Any]) -> None:
+            self._ask_for_news(requests)
+            seconds = TRANSFER_SECONDS * self._factor
+            patience = min(SILENCE_SECONDS * self._factor, PATIENCE_MAX)
+            self._factor = min(2 * self._factor, FACTOR_MAX)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await self._endpoints.while_working(reading, turn, metadata, patience)
+
         try:
-            async for response in _responses(call, lambda: self._ask_for_news(requests)):
+            async for response in _responses(call, on_silence):
+                if not response.created:
+                    self._factor = 1
                 if response.watch_id == NO_WATCH and not response.canceled:
                     await self._note_progress(response.header.revision)
                     continue
@@ -223,26 +242,20 @@ class EtcdWatches:
 
 
 async def _responses(
-    call: StreamStreamCall[Any, Any], on_silence: Callable[[], None]
+    call: StreamStreamCall[Any, Any], on_silence: Callable[[asyncio.Future[Any]], Awaitable[None]]
 ) -> AsyncIterator[Any]:
-    """Yield a stream's responses until it ends, or nothing comes even after `on_silence`."""
-    asked = False
+    """Yield a stream's responses until it ends, or nothing comes even during `on_silence`."""
     reading: asyncio.Future[Any] | None = None
     try:
         while True:
-            if reading is None:
-                reading = asyncio.ensure_future(call.read())
-            try:
-                # `shield`, because cancelling a read would end the whole stream.
-                async with asyncio.timeout(SILENCE_SECONDS):
-                    response = await shielded(reading)
-            except TimeoutError:
-                if asked:
-                    return
-                asked = True
-                on_silence()
-                continue
-            reading, asked = None, False
+            reading = asyncio.ensure_future(call.read())
+            # No timeout around it, because cancelling a read would end the whole stream.
+            await wait_for_one(SILENCE_SECONDS, reading)
+            if not reading.done():
+                await on_silence(reading)
+            if not reading.done():
+                return
+            response = reading.result()
             if response is EOF:
                 return
             yield response
