@@ -508,7 +508,7 @@ class DistributedTransaction:
         if message.order:
             self._change(Put(lane_key(message.order, self.id, number), b""))
 
-    def _change(self, change: Put | Delete) -> None:
+    def _change(self, change: Operation) -> None:
         def cancel() -> None:
             self._changes = [each for each in self._changes if each is not change]
 
@@ -779,8 +779,10 @@ class DistributedTransaction:
         for number, batch in (await self._outbox.parts()).items():
             self._note_message(number, batch)
         # A commit may write a key only once, so the last write wins.
-        by_key = {each.key: each for each in self._changes if isinstance(each, Put | Delete)}
-        self._changes = [*by_key.values()]
+        last = {each.key: each for each in self._changes if isinstance(each, Put | Delete)}
+        self._changes = [
+            x for x in self._changes if not isinstance(x, Put | Delete) or last[x.key] is x
+        ]
         for task_writes in self._tasks.values():
             self._changes += await task_writes()
         conditions, offsets = self._consumed.commit()
