@@ -58,15 +58,15 @@ def test_a_condition_notices_a_key_that_was_deleted_and_created_again(
         store = ZooKeeperStore(server.addresses, "/anew")
         key = b"a/b"
         created = await store.put(key, b"")
-        seen, _ = await store._read_nodes([key])
+        seen, _ = await store._read_nodes([key], store._turns.signs_of(["/anew/a"]))
         # What another client does between the look and the multi.
         await store.delete(key)
         await store.put(key, b"another's")
         looks = [seen]
         read_nodes = store._read_nodes
 
-        async def stale_once(keys: list[bytes]) -> object:
-            return (looks.pop(), created) if looks else await read_nodes(keys)
+        async def stale_once(keys: list[bytes], signs: list[str]) -> object:
+            return (looks.pop(), created) if looks else await read_nodes(keys, signs)
 
         store._read_nodes = stale_once  # type: ignore[method-assign,assignment]  # the race under test
         result = await store.commit(when=[create_revision(key) == created], then=[Delete(key)])

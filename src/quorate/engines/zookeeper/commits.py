@@ -31,7 +31,7 @@ _OPERATORS: Final[dict[CompareOperator, Callable[[int | bytes, int | bytes], boo
 
 
 class SeenNodes(NamedTuple):
-    """The nodes of a commit's keys (by key) and their directories (by path), as they were read."""
+    """The nodes of a commit's keys (by key) and directories and signs (by path), as read."""
 
     paths: Mapping[bytes, str]
     nodes: Mapping[bytes, Found | None]
@@ -47,6 +47,8 @@ class Plan(NamedTuple):
     """Directories that must be created first."""
     deleted: frozenset[bytes]
     """The existing keys that it deletes."""
+    pinned: tuple[str, ...]
+    """The directories in which any deletion makes it fail."""
 
 
 def holds(condition: Compare, looked: Found | None) -> bool:
@@ -112,7 +114,7 @@ class _Planner:
                 self._delete(operation.key)
         missing = tuple(at for at in self._needed if self._seen.directories[at] is None)
         parts = (*self._directory_parts(), *self._parts)
-        return Plan(parts, self._lease, missing, deleted)
+        return Plan(parts, self._lease, missing, deleted, tuple(self._pinned))
 
     def _rely_on(self, key: bytes) -> None:
         looked, path = self._seen.nodes[key], self._path(key)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeGuard
@@ -30,6 +31,7 @@ from quorate.engines.zookeeper.tree import (
     key_value,
     parent_of,
 )
+from quorate.engines.zookeeper.turns import STARVING_SECONDS, Turns
 from quorate.engines.zookeeper.watches import Watches
 from quorate.errors import InvalidRequest, LimitExceeded, Unavailable, UnsupportedByEngine
 from quorate.runtime.concurrency.tasks import TaskScope, logged_by
@@ -220,6 +222,7 @@ class ZooKeeperStore:
         self._watches = Watches(self._session, self._tree, self._paths, self._scope, timeout)
         self._session.listen(self._watches.hear, self._watches.reconnected)
         self._leases = LeaseSessions(servers, timeout)
+        self._turns = Turns(self._session, self._paths.root, timeout)
         self._keeping: asyncio.Task[None] | None = None
         self._seal = SealCheck(lambda: self.get(OWNERSHIP), self._watches.all, self._scope)
         self._closed = False
@@ -312,28 +315,46 @@ class ZooKeeperStore:
         return await self._seal.write(Commit((), tuple(writes)), lambda: self._commit(when, writes))
 
     async def _commit(self, when: Sequence[Compare], writes: list[Put | Delete]) -> CommitResult:
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self._timeout
+        own_signs: list[str] = []
+        try:
+            return await self._race(when, writes, own_signs)
+        finally:
+            if own_signs:
+                self._scope.clean_up(self._turns.take_down(own_signs), name="zookeeper-turn")
+
+    async def _race(
+        self, when: Sequence[Compare], writes: list[Put | Delete], own_signs: list[str]
+    ) -> CommitResult:
+        """Read and write until nothing changes in between. Adds the signs that it puts up."""
+        now = asyncio.get_running_loop().time
+        deadline, starves_at = now() + self._timeout, math.inf
         keys = list(dict.fromkeys(each.key for each in (*when, *writes)))
+        deletes = (each.key for each in writes if isinstance(each, Delete))
+        signs = self._turns.signs_of(parent_of(self._paths.of(key)) for key in deletes)
         while True:
-            seen, revision = await self._read_nodes(keys)
+            seen, revision = await self._read_nodes(keys, signs)
             if not all(holds(condition, seen.nodes[condition.key]) for condition in when):
                 return CommitResult(succeeded=False, revision=revision, results=())
             planned = plan(when, writes, seen, self._leases.ids, self._acl)
             if not planned.parts:
                 return _result(writes, planned, revision, revision)
-            if planned.missing:
-                await self._make_directories(planned.missing)
-                continue
-            left = deadline - loop.time()
-            if left <= 0:
+            if (left := deadline - now()) <= 0:
                 raise Unavailable(
                     f"{keys[0][:80]!r} changes faster than it can be written, or the servers are "
                     "slow; nothing was written: try again, or write it less often"
                 )
-            done_at = await self._send_multi(planned, left)
-            if done_at:
+            if planned.missing:
+                await self._make_directories(planned.missing)
+            elif planned.deleted and (up := [at for at in signs if seen.directories[at]]):
+                await self._turns.make_way(up)
+                signs = []
+            elif done_at := await self._send_multi(planned, left):
                 return _result(writes, planned, revision, done_at)
+            elif now() < starves_at:
+                starves_at = min(starves_at, now() + STARVING_SECONDS)
+            elif planned.pinned:
+                own_signs += await self._turns.put_up(self._turns.signs_of(planned.pinned))
+                signs = []  # two commits with signs must not wait for each other
 
     async def enqueue(self, prefix: bytes, value: bytes, *, lease: int = 0) -> Enqueued:
         """Create a new key under `prefix`, after every other that was enqueued there.
@@ -435,9 +456,11 @@ class ZooKeeperStore:
                 raise _refusal(code)
             await self._make_directories([parent_of(path)])
 
-    async def _read_nodes(self, keys: Sequence[bytes]) -> tuple[SeenNodes, int]:
+    async def _read_nodes(
+        self, keys: Sequence[bytes], signs: Sequence[str] = ()
+    ) -> tuple[SeenNodes, int]:
         paths = {key: self._paths.of(key) for key in keys}
-        directories = list(dict.fromkeys(parent_of(path) for path in paths.values()))
+        directories = [*dict.fromkeys(parent_of(path) for path in paths.values()), *signs]
         looked, revision = await self._tree.read_nodes([*paths.values(), *directories])
         nodes = dict(zip(keys, looked, strict=False))
         return SeenNodes(

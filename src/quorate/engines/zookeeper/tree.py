@@ -11,6 +11,7 @@ percent sign. Nodes whose names are no encoding of a key (`100%`) are ignored.
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
@@ -183,11 +184,15 @@ class Tree:
         """
         if end == start + b"\x00":
             return await self._one(start, first)
+        now = asyncio.get_running_loop().time
+        deadline = now() + self._timeout
         for _ in range(ROUNDS_MAX):
             walk = _Walk(self._session, self._paths, self._timeout, start, end, reading)
             snapshot = await walk.walk(self._begin(first), enough)
             if snapshot is not None:
                 return snapshot
+            if now() >= deadline:
+                break
         raise Unavailable(
             f"the keys from {start[:80]!r} on change faster than they can be read: "
             "read fewer of them at once"
