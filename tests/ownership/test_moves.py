@@ -105,7 +105,7 @@ def test_a_handover_from_zookeeper_needs_no_pause_between_writes(
     run: Operator, any_store: str, new: str
 ) -> None:
     """A range can be read there only while it does not change, so the seal must come first."""
-    written, children = [], _Walk._children
+    written, children = [], _Walk._list
 
     def write_meanwhile(walk: _Walk, *arguments: object) -> object:
         with suppress(StoreSealed):
@@ -116,7 +116,7 @@ def test_a_handover_from_zookeeper_needs_no_pause_between_writes(
     queue_order(any_store)
     with ThreadPoolExecutor() as threads, Client(any_store) as client:
         client.kv.put("k/0", "")
-        with patch.object(_Walk, "_children", write_meanwhile):
+        with patch.object(_Walk, "_list", write_meanwhile):
             run("migrate", "--once", "--handover", any_store, new)
     with Client(new) as copy:
         assert {each.key for each in copy.kv.items(prefix="k/")} == {b"k/0", *written}
