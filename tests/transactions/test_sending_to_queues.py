@@ -6,9 +6,12 @@ import asyncio
 from typing import Any
 
 import pytest
+from tests.engines.zookeeper_servers import HOW_TO_GET, installed
 from tests.transactions.working import all_ended
 
 from quorate import AsyncClient
+from quorate.engines.zookeeper.connection import Reply, Request
+from quorate.engines.zookeeper.session import Session
 from quorate.errors import OutcomeUnknown
 from quorate.store.types import CommitResult, Put
 from quorate.transactions.messages import messages
@@ -60,3 +63,35 @@ def test_a_message_arrives_once_if_the_answer_is_lost(monkeypatch: pytest.Monkey
 
     monkeypatch.setattr(messages, "RETRY_SECONDS", 0)
     asyncio.run(main())
+
+
+@pytest.mark.peer
+@pytest.mark.skipif(not installed(), reason=HOW_TO_GET)
+def test_a_message_arrives_once_if_the_answer_of_zookeeper_is_lost(
+    shared_servers, monkeypatch
+) -> None:
+    ask = Session.ask_once
+
+    async def unanswered(session: Session, request: Request, seconds: float) -> Reply:
+        reply = await ask(session, request, seconds)
+        if b"/jobs/elements/80/" in request.body:
+            monkeypatch.setattr(Session, "ask_once", ask)
+            raise OutcomeUnknown("no answer")
+        return reply
+
+    async def main(url: str) -> None:
+        async with AsyncClient(url) as client:
+            jobs = client.queue("jobs")
+            await jobs.put("before")
+            monkeypatch.setattr(Session, "ask_once", unanswered)
+            async with client.transaction() as tx:
+                tx.send(jobs, "once")
+                tx.send(client.queue("new"), "first")
+            await all_ended(client)
+            await jobs.put("after")
+            assert Session.ask_once is ask
+            assert await sent(client) == [b"before", b"once", b"after"]
+            assert await client.queue("new").size() == 1
+
+    monkeypatch.setattr(messages, "RETRY_SECONDS", 0)
+    asyncio.run(main(shared_servers.zookeeper()))

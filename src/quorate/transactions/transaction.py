@@ -779,9 +779,9 @@ class DistributedTransaction:
         for number, batch in (await self._outbox.parts()).items():
             self._note_message(number, batch)
         # A commit may write a key only once, so the last write wins.
-        last = {each.key: each for each in self._changes if isinstance(each, Put | Delete)}
+        final = {each.key: each for each in self._changes if isinstance(each, Put | Delete)}
         self._changes = [
-            x for x in self._changes if not isinstance(x, Put | Delete) or last[x.key] is x
+            x for x in self._changes if not isinstance(x, Put | Delete) or final[x.key] is x
         ]
         for task_writes in self._tasks.values():
             self._changes += await task_writes()

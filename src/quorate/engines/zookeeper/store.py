@@ -380,6 +380,25 @@ class ZooKeeperStore:
                 raise _refusal(reply.code)
             await self._make_directories([parent_of(path)])
 
+    async def enqueue_instead(self, key: bytes, prefix: bytes, value: bytes) -> None:
+        """Delete a key and enqueue a value in one step, or do nothing if the key is gone."""
+        self._check_open()
+        check_put(put := Put(prefix, value))
+        await self._seal.write(put, lambda: self._enqueue_instead(key, prefix, value))
+
+    async def _enqueue_instead(self, key: bytes, prefix: bytes, value: bytes) -> None:
+        now, path = asyncio.get_running_loop().time, self._paths.beginning(prefix)
+        creation = records.create(path, value, CreateMode.PERSISTENT_SEQUENTIAL, self._acl)
+        deadline = now() + self._timeout
+        while (left := deadline - now()) > 0:
+            seen, _ = await self._read_nodes([key])
+            planned = plan((), [Delete(key)], seen, self._leases.ids, self._acl)
+            both = planned._replace(parts=(*planned.parts, (OpCode.CREATE, creation)))
+            if not planned.deleted or await self._send_multi(both, left):
+                return
+            await self._make_directories([parent_of(path)])
+        raise Unavailable(f"nothing was added to {prefix[:80]!r}: the servers are slow")
+
     async def grant(self, ttl: float) -> Grant:
         """Grant a lease of at least `ttl` seconds, within the servers' limits."""
         self._check_open()

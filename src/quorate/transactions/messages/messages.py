@@ -150,13 +150,14 @@ class Messages:
 
     async def _enqueue(self, call: Call, part: Part) -> None:
         """Put an element into a queue and delete the part in one step, so that it happens once."""
-        if not self._store.capabilities.range_compare:  # ZooKeeper: after a crash it may do so
-            await self._store.enqueue(*_place_and_value(part))
-            return
         record = part_key(call.transaction, call.part)
         unsent = version(record) > 0
         while True:
             try:
+                # ZooKeeper numbers the elements itself.
+                if (instead := getattr(self._store, "enqueue_instead", None)) is not None:
+                    await instead(record, *_place_and_value(part))
+                    return
                 reserved = await self._store.commit(when=[unsent], then=[Put(record, encode(part))])
                 if not reserved.succeeded:
                     return
