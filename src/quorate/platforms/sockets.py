@@ -104,13 +104,14 @@ def progress_of(one: socket.socket) -> Progress | None:
 
 def bytes_taken(descriptor: int) -> int:
     """Return how many bytes the other machine has taken. 0 unless this is open TCP on Linux."""
-    if sys.platform != "linux" or descriptor < 0:
-        return 0
-    one = socket.socket(fileno=descriptor)
-    try:
-        return progress.taken if (progress := progress_of(one)) else 0
-    finally:
-        one.detach()
+    taken = 0
+    if sys.platform == "linux" and descriptor >= 0:
+        one = socket.socket(fileno=descriptor)
+        try:
+            taken = progress.taken if (progress := progress_of(one)) else 0
+        finally:
+            one.detach()
+    return taken
 
 
 def readable_within(descriptor: int) -> Callable[[float], object]:
