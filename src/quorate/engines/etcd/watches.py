@@ -5,6 +5,9 @@ notice that only after a minute. So after a silence the server is asked to open 
 which every etcd answers. That answer may be behind a large event, so a server that works otherwise
 gets more time. And a quiet watch keeps up with the revision, so that compaction does not end it:
 for this the server is asked for its progress. Source: etcd, `server/etcdserver/api/v3rpc/watch.go`.
+
+etcd accepts a watch of any future revision. So the client itself has to notice that a restore has
+lost the revision at which a watch resumes.
 """
 
 from __future__ import annotations
@@ -61,6 +64,8 @@ class EtcdWatches:
         """Of the waiting times. It doubles with each silence, so that a slow event arrives too."""
         self._refused_once: dict[ResumableWatch, None] = {}
         """Watches that were refused once, and are tried again with a new login."""
+        self._revision = 0
+        """The highest one in any response on a stream."""
 
     def watch(self, request: WatchRequest) -> ResumableWatch:
         """Open a watch."""
@@ -135,13 +140,18 @@ class EtcdWatches:
 
         try:
             async for response in _responses(call, on_silence):
+                self._revision = max(self._revision, response.header.revision)
                 if not response.created:
                     self._factor = 1
                 if response.watch_id == NO_WATCH and not response.canceled:
                     await self._note_progress(response.header.revision)
                     continue
                 watch_ = self._open.get(self._id_of(response))
-                if watch_ is not None and not self._take(watch_, response):
+                if watch_ is None:
+                    continue
+                if not await self._check_history(watch_, response):
+                    break
+                if watch_.id in self._open and not self._take(watch_, response):
                     break
         except AioRpcError as error:
             self._endpoints.note_failure(error, turn)
@@ -191,6 +201,29 @@ class EtcdWatches:
             watch = self._open.get(number)
             if watch is not None and self._trusts_progress:
                 watch.deliver(WatchBatch(revision))
+
+    async def _check_history(self, watch: ResumableWatch, response: Any) -> bool:
+        """Fail a watch that begins after a lost revision. Return False if etcd does not tell."""
+        # A watch may ask for a revision that has never existed.
+        existed = min(watch.seen, max(self._revision, self._endpoints.revision))
+        if not response.created or response.canceled or response.header.revision >= existed:
+            return True
+        # This member may only lag. A linearizable read has the revision of the cluster.
+        request = MESSAGES["RangeRequest"](key=watch.request.key or FROM_KEY, count_only=True)
+        try:
+            revision = (await self._endpoints.ask("KV/Range", request)).header.revision
+        except QuorateError:
+            return False
+        if revision < existed:
+            self.remove(watch)
+            watch.fail(
+                Compacted(
+                    f"etcd went back from revision {existed} to {revision}, as after a restore: "
+                    "read the state again and watch from there",
+                    revision,
+                )
+            )
+        return True
 
     def _take(self, watch: ResumableWatch, response: Any) -> bool:
         """Handle one response. Return False if the stream must be opened again."""
