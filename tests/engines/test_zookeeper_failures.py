@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from tests.shared_servers import SharedServers
 import quorate
 from quorate.codecs.zookeeper.records import Operation
 from quorate.engines.zookeeper import ZooKeeperStore
-from quorate.engines.zookeeper.connection import Request
+from quorate.engines.zookeeper.connection import NOTHING, Request
 
 from .test_server_failures import put_for_certain
 from .zookeeper_servers import HOW_TO_GET, ZooKeeperServers, installed
@@ -29,6 +30,31 @@ PATIENCE = 60
 def servers(tmp_path: Path) -> Iterator[ZooKeeperServers]:
     with ZooKeeperServers(tmp_path) as started:
         yield started
+
+
+@pytest.mark.slow
+def test_a_client_that_a_restored_server_refuses_is_told_to_restart(tmp_path: Path) -> None:
+    async def complaint(store: ZooKeeperStore) -> str:
+        with pytest.raises(quorate.Unavailable) as caught:
+            await store._session.ask([NOTHING], 0.2)
+        return str(caught.value)
+
+    async def body(servers: ZooKeeperServers) -> None:
+        store = ZooKeeperStore(servers.addresses, timeout=PATIENCE)
+        for _ in range(20):  # more than the new server will have written
+            await store.put(b"k", b"lost")
+        servers.kill_all()
+        assert "restored" not in await complaint(store)
+        shutil.rmtree(tmp_path / "n0" / "data")  # the oldest copy is an empty one
+        servers.start_all()
+        await servers.ready()
+        async with asyncio.timeout(PATIENCE):
+            while "restored from a backup, restart" not in await complaint(store):
+                continue
+        await store.close()
+
+    with ZooKeeperServers(tmp_path, count=1) as servers:
+        asyncio.run(body(servers))
 
 
 def test_a_session_that_the_server_ended_cancels_the_locks_body(

@@ -122,6 +122,8 @@ class Session:
         self._next_server = servers.ports.randomness.bits(16)
         self._password = b""
         self._zxid = 0
+        self._was_turned_away = False
+        """Whether a server has hung up on `_zxid` since the last connection."""
         self._syncs = False
         self.id = 0
         self.server = ""
@@ -277,7 +279,12 @@ class Session:
         # With this number, a server that is behind what this client has seen refuses it.
         if self._connection is not None:
             self._zxid = max(self._zxid, self._connection.zxid)
-        granted = await connection.open(self._zxid, self.timeout, self.id, self._password)
+        try:
+            granted = await connection.open(self._zxid, self.timeout, self.id, self._password)
+        except ConnectionLost:
+            self._was_turned_away = self._zxid > 0
+            raise
+        self._was_turned_away = False
         if not granted.id:
             self._on_expired()
             raise ConnectionLost("the session had ended")
@@ -290,7 +297,14 @@ class Session:
         return connection
 
     def _explain(self) -> str:
-        return f"no answer from ZooKeeper at {', '.join(self._servers.addresses)}"
+        text = f"no answer from ZooKeeper at {', '.join(self._servers.addresses)}"
+        if self._was_turned_away:
+            # Trying without the zxid could read old data from a server that only lags.
+            text += (
+                ": a server hung up, as it does without a leader, or if it lacks writes that this "
+                "client has seen. If ZooKeeper was restored from a backup, restart this program"
+            )
+        return text
 
 
 class RenewingSession(Session):
