@@ -185,3 +185,17 @@ async def test_a_schedule_waits_for_a_worker_that_knows_its_zone(world, monkeypa
 def test_zones_are_known_on_a_system_without_any() -> None:
     code = "from quorate.tasks.timing import next_tick; next_tick('0 2 * * *', 'US/Eastern', 0)"
     subprocess.run([sys.executable, "-c", code], env={**os.environ, "PYTHONTZPATH": ""}, check=True)
+
+
+@in_world
+async def test_a_schedule_is_back_after_a_canary_whoever_the_oldest_worker_is(
+    world, deploy
+) -> None:
+    for _ in range(2):
+        await deploy(world)
+    await deploy(world, every=10)
+    await stop(await deploy(world, every=10, timeout=5))
+    await asyncio.sleep(60)
+    before = len(world.times)
+    await asyncio.sleep(100)
+    assert len(world.times) - before == 10

@@ -624,3 +624,29 @@ async def test_a_task_runs_again_if_a_failover_has_lost_its_end(world) -> None:
     worker._keeper._give_up_all()  # as when it notices that revisions are gone
     assert await handle.result(timeout=60) == 2
     assert await neighbour.result() == 1
+
+
+@in_world
+async def test_a_task_runs_again_if_a_failover_has_lost_its_claim(world) -> None:
+    handle = await world.tasks.start(sleeps, 10)
+    (ready,) = [x async for x in world.client.kv.items(prefix="quorate.tasks/default/work/queued/")]
+    worker = world.worker(concurrency=1)
+    await asyncio.sleep(1)
+    await world.client.kv.delete_range(prefix="quorate.tasks/default/work/running/")
+    revision = await world.client.kv.put(ready.key, ready.value)
+    (feed,) = next(iter(worker.tasks._workers))._feeds
+    feed._tried[ready.key] = revision  # after a failover, the key has its old revision again
+    worker._keeper._give_up_all()
+    assert await handle.result(timeout=60) == 1
+
+
+@in_world
+async def test_a_busy_worker_obeys_a_new_limit_of_one_when_it_is_cut_off(world) -> None:
+    first = world.worker(concurrency=1)
+    await world.tasks.start(sleeps, 1000)
+    await asyncio.sleep(1)
+    await world.tasks.limit("default", concurrency=1)
+    await asyncio.sleep(1)
+    first.store.is_reachable.clear()
+    await asyncio.sleep(9.5)
+    assert not next(iter(first.tasks._workers))._slots

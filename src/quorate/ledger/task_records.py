@@ -179,6 +179,8 @@ class QueueKeys:
         """Exists while the queue has `max_tasks` tasks."""
         self.admission: bytes = prefix + b"admission"
         """Each start in a queue with limits writes here when the rate allows the next one."""
+        self.turn: bytes = prefix + b"turn"
+        """Written with a lease, so that a start waits after a failover as a lock does."""
         self.outbox: bytes = prefix + b"outbox/"
 
     def call(self, number: str) -> bytes:

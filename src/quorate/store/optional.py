@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from quorate.errors import PermissionDenied
 from quorate.store.port import Store
 from quorate.store.types import Range, RangeResult, ReadConsistency
+
+
+class ServerReadOnly(PermissionDenied):
+    """The server takes no writes at present. Unlike a missing permission, that passes."""
 
 
 def read_page(store: Store, query: Range, *, may_be_stale: bool = False) -> Awaitable[RangeResult]:
@@ -31,6 +36,11 @@ def is_lost(store: Store, revision: int) -> bool:
     """
     ask = getattr(store, "is_lost", None)
     return ask is not None and bool(ask(revision))
+
+
+def may_lose_writes(store: Store) -> bool:
+    """Return whether a failover can lose writes. After one, writes with a lease wait a while."""
+    return hasattr(store, "follow_losses")
 
 
 def follow_losses(store: Store, listener: Callable[[], None]) -> None:

@@ -98,6 +98,12 @@ class Schedules:
             elif now - old.orphaned_ms > ORPHAN_KEPT_MS:
                 await self.set(name, None)
 
+    async def revive(self, own: Mapping[str, StoredSchedule]) -> None:
+        """Store a worker's schedules in place of retired ones with the same names."""
+        for name, old in (await self.all()).items():
+            if old.orphaned_ms and name in own:
+                await self.set(name, own[name])
+
     async def tick(
         self, name: str, now: int, new_number: Callable[[], str], when: Sequence[Compare]
     ) -> None:

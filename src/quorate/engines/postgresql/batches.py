@@ -33,6 +33,7 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.runtime.concurrency.tasks import TaskScope, wait_for_one
+from quorate.store.optional import ServerReadOnly
 
 BATCH_CALLS: Final = 256
 BATCH_BYTES: Final = 1024 * 1024
@@ -363,7 +364,7 @@ class Writes(Batcher):
             if error.code == DISK_FULL:
                 raise DiskFull(f"{self._servers.shown} has no space left: {error}") from None
             if error.code == READ_ONLY and connection.is_read_only and not was_in_doubt:
-                raise PermissionDenied(f"{self._servers.shown} is read-only: {error}") from None
+                raise ServerReadOnly(f"{self._servers.shown} is read-only: {error}") from None
             raise
         if reply.status == "new session":
             self._doubt(may_have_run=was_in_doubt)

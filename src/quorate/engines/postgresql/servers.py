@@ -18,8 +18,9 @@ from quorate.engines.postgresql.connection import (
 from quorate.engines.postgresql.eras import Eras
 from quorate.engines.postgresql.requests import Era, Reply, decode_reply
 from quorate.engines.postgresql.schema import Schema
-from quorate.errors import PermissionDenied, Unauthenticated, Unavailable
+from quorate.errors import Unauthenticated, Unavailable
 from quorate.store.connection import ServerConnection
+from quorate.store.optional import ServerReadOnly
 
 PATIENCE_SHARE: Final = 0.25
 """A connection that is silent for this part of the timeout is replaced."""
@@ -86,7 +87,7 @@ class Servers:
             return connection
         reason = "; ".join(dict.fromkeys(map(str, failures)))
         if all(isinstance(each, ReadOnlyError) for each in failures):
-            raise PermissionDenied(f"{self.shown} is read-only, and its URL asks for read-write")
+            raise ServerReadOnly(f"{self.shown} is read-only, and its URL asks for read-write")
         if not self._has_logged_in and any(isinstance(each, LoginFailedError) for each in failures):
             self._refused_since = min(self._refused_since, self._loop.time())
             if self._loop.time() - self._refused_since >= min(LOGIN_SECONDS, self.patience):
@@ -130,7 +131,7 @@ class Servers:
         found = await connection.run(script, patience)
         if not found and connection.is_read_only:
             connection.close()  # the next one shows whether it still is
-            raise PermissionDenied(f"{self.shown} is read-only, and needs a write after a restart")
+            raise ServerReadOnly(f"{self.shown} is read-only, and needs a write after a restart")
         return self._note(connection, decode_reply(found), era) if found else None
 
     async def write(

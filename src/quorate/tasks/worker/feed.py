@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from quorate.errors import Compacted, OutcomeUnknown
+from quorate.errors import Compacted, LeaseNotFound, OutcomeUnknown
 from quorate.ledger.task_records import Progress, Rules, StoredCall, TaskState, decode_call
 from quorate.recipes.changes import wait_for_change
 from quorate.recipes.context import ClaimContext
@@ -29,6 +29,7 @@ from quorate.runtime.concurrency.stopping import stopping_after
 from quorate.runtime.concurrency.tasks import ended, ignore_error, resolve, wait_for_one
 from quorate.runtime.ports import Randomness
 from quorate.store.compare import mod_revision
+from quorate.store.optional import may_lose_writes
 from quorate.store.types import (
     Commit,
     CommitResult,
@@ -101,6 +102,8 @@ class Feed:
     ) -> None:
         self.member = member
         self.rules = Rules()
+        self.is_exclusive = False
+        """Whether the queue runs one task at a time. A busy worker's `rules` may be older."""
         self.cancelled_at = 0
         """The revision at which a running task of the queue was last cancelled."""
         self._queue = member.queue
@@ -159,6 +162,11 @@ class Feed:
     def step_back(self) -> None:
         """Go to the end of the line, so that another worker gets the next task."""
         self._steps_back = True
+        resolve(self._must_read, None)
+
+    def start_over(self) -> None:
+        """Read the queue again. After a failover, a claimed task may be back as it was."""
+        self._tried = {}
         resolve(self._must_read, None)
 
     async def run(self) -> None:
@@ -318,6 +326,9 @@ class Feed:
             allowed_ms = self._next_start_ms()
             start_ms = allowed_ms if now - allowed_ms < RATE_SLACK_MS else now
             then.append(Put(keys.admission, b"%.3f" % start_ms))
+        if self.rules.concurrency == 1 and may_lose_writes(self._store) and member.line.key:
+            # A worker whose claim was lost goes on for as long as it trusts its lease.
+            then.append(Put(keys.turn, b"", member.line.key.lease))
         if progress.call_bytes <= CALL_BYTES_IN_CLAIM:
             then.append(Get(keys.call(entry.number)))
         attempt = Commit((self._queue.unchanged(entry),), tuple(then))
@@ -363,6 +374,8 @@ class Feed:
             except OutcomeUnknown:
                 was_repeated = True
                 raise
+            except LeaseNotFound:  # the worker's key is gone too, or has another lease by now
+                return CommitResult(succeeded=False, revision=0, results=())
 
         return _Answer(await outlast(commit), was_repeated)
 

@@ -71,6 +71,14 @@ async def keep(member: Membership, numbers: TaskNumbers) -> None:
         await asyncio.sleep(0)  # a store in memory never lets other tasks run
 
 
+async def keep_schedules(member: Membership) -> None:
+    """Bring back a worker's schedules that were retired. The first worker may not know them."""
+    while True:
+        await asyncio.sleep(SCHEDULES_SECONDS)
+        if not member.is_held:
+            await outlast(partial(Schedules(member.queue).revive, member.schedules))
+
+
 async def fire_timers(
     queue: TaskQueue, numbers: TaskNumbers, guard: list[Compare]
 ) -> tuple[float, int]:

@@ -12,6 +12,7 @@ from quorate.ledger.task_records import StoredSchedule
 from quorate.recipes.context import ClaimContext
 from quorate.recipes.standby import Standby
 from quorate.store.compare import mod_revision, version
+from quorate.store.optional import ServerReadOnly
 from quorate.store.ownership import OWNERSHIP
 from quorate.store.types import Compare
 from quorate.tasks.inspection import ownership_of
@@ -33,9 +34,9 @@ async def outlast(work: Callable[[], Awaitable[Result]]) -> Result:
     while True:
         try:
             return await work()
-        except FATAL:
-            raise
         except QuorateError as error:
+            if isinstance(error, FATAL) and not isinstance(error, ServerReadOnly):
+                raise
             logger.warning("a request to the store failed, and will be retried: %s", error)
             await asyncio.sleep(STORE_PAUSE_SECONDS)
 
@@ -88,6 +89,8 @@ class Membership:
         """Every user may read the ownership, but a commit needs a permission for it."""
         try:
             await self.queue.store.commit(when=conditions)
+        except ServerReadOnly:
+            raise
         except PermissionDenied:
             return False
         return True

@@ -23,7 +23,7 @@ from quorate.tasks.calling import TaskJob
 from quorate.tasks.definition import DEFAULT_QUEUE, declarations, declared_schedules
 from quorate.tasks.outbox.relay import Relay, Tables
 from quorate.tasks.outbox.sources import Source
-from quorate.tasks.queue import Entry, TaskQueue
+from quorate.tasks.queue import Entry, TaskQueue, rules_in
 from quorate.tasks.schedules import Schedules
 from quorate.tasks.timing import TaskNumbers, now_ms
 from quorate.tasks.worker import keeper
@@ -134,6 +134,9 @@ class Worker:
         self._scope.spawn(keeper.keep(member, self._numbers), name="task-keeper")
         self._scope.spawn(self._follow_cancellations(feed), name="task-cancellations")
         self._scope.spawn(self._follow_lease(feed), name="task-lease")
+        self._scope.spawn(outlast(partial(self._follow_rules, feed)), name="task-rules")
+        if member.schedules:
+            self._scope.spawn(keeper.keep_schedules(member), name="task-schedules")
         tables: Tables = {}
         for index, source in enumerate(sources):
             namesakes = sum(each.name == source.name for each in sources[:index])
@@ -255,17 +258,25 @@ class Worker:
 
         await outlast(follow)
 
+    async def _follow_rules(self, feed: Feed) -> None:
+        queue = feed.member.queue
+        while True:
+            found, revision = await read_key(self._store, queue.keys.rules)
+            feed.is_exclusive = rules_in(found)[0].concurrency == 1
+            await wait_for_change(self._store, queue.keys.rules, None, revision)
+
     async def _follow_lease(self, feed: Feed) -> None:
         member = feed.member
         while member.line.key is not None:
             await member.line.key.wait_lost()
             logger.warning("this worker's lease for the queue %s may have ended", member.queue.name)
             # A queue that runs one task at a time is a lock, which another worker may now get.
-            if feed.rules.concurrency == 1:
+            if feed.is_exclusive or feed.rules.concurrency == 1:
                 for slot in self._slots:
                     if slot.feed is feed:
                         slot.end(STOPPED)
             await outlast(member.refresh)
+            feed.start_over()
             await outlast(partial(self._check_slots, feed))
             await outlast(partial(self._release_ended, feed))
 
