@@ -24,7 +24,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from quorate.platforms import janitor
-from quorate.runtime.concurrency.tasks import TaskScope, logged_by, resolve, shielded
+from quorate.runtime.concurrency.tasks import TaskScope, logged_by, resolve, shielded, wait_for_one
 from quorate.transactions.steps.execution import (
     STOPPED,
     Execution,
@@ -45,6 +45,7 @@ CANCEL_SECONDS: Final = 1.0
 EXIT_SECONDS: Final = 5.0
 """How long an idle child gets for its `atexit` handlers."""
 RESTART_SECONDS: Final = 1.0
+SLOW_START_SECONDS: Final = 30.0
 STARTS_MAX: Final = 3
 """How many children in a row may fail to start before a pool gives up."""
 
@@ -328,6 +329,9 @@ class ProcessPool:
         if not child.is_ready.done():
             child.reserved += 1
             try:
+                await wait_for_one(SLOW_START_SECONDS, child.is_ready)
+                if not child.is_ready.done():
+                    logger.warning("the process %d is still importing the program", child.id)
                 await shielded(child.is_ready)
             finally:
                 child.reserved -= 1
