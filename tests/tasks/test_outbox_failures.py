@@ -26,6 +26,7 @@ from tests.tasks.test_outbox import (
 )
 from tests.tasks.world import in_world
 from tests.transactions.databases.servers import Standby
+from tests.transactions.working import eventually
 
 import quorate
 from quorate import AsyncClient
@@ -376,3 +377,57 @@ def test_another_schema_gets_an_outbox_of_its_own(own_store) -> None:
     ask(url, "CREATE SCHEMA tenant")
     commit_tasks(f"{url}?options=-csearch_path%3Dtenant,public", 2)
     assert ask(url, "SELECT count(*) FROM tenant.quorate_outbox") == [(1,)]
+
+
+@asynccontextmanager
+async def working_on(database):
+    """Run a worker with an outbox. Nothing else reads that, as a call for a result would."""
+    ran.clear()
+    async with AsyncClient("memory:") as client:
+        client.tasks.add_outbox(database)
+        working = asyncio.create_task(client.tasks.work("default"))
+        try:
+            yield
+        finally:
+            working.cancel()
+            await asyncio.wait([working])
+            if disposing := database.dispose():
+                await disposing
+
+
+@pytest.mark.peer
+@pytest.mark.slow
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_a_worker_leaves_a_standby_when_its_address_leads_to_the_primary(
+    started, driver: str, monkeypatch, caplog
+) -> None:
+    monkeypatch.setattr(relay, "RETRY_SECONDS", 0.01)
+    primary = started()
+    commit_tasks(url_of(primary), 1)
+    standby = started(Standby(primary))
+
+    async def main() -> None:
+        async with relayed(url_of(standby)) as network, working_on(reached_by(driver, network.url)):
+            await eventually(lambda: network.connections >= 3)
+            assert ran == []
+            serve = network.serve
+            network.serve = lambda _, *ends: serve(primary.port, *ends)
+            await eventually(lambda: ran == [1])
+
+    asyncio.run(main())
+    assert caplog.text.count("read-only replica") == 1
+
+
+@in_world
+async def test_a_worker_seldom_connects_to_a_lasting_replica(world, monkeypatch, caplog) -> None:
+    class Replica(Database):
+        async def close(self) -> None:
+            world.notes.append("closed")
+
+    monkeypatch.setitem(table.DIALECTS, "sqlite", table.DIALECTS["sqlite"]._replace(is_primary="0"))
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
+        create_outbox(connection)
+        world.worker().tasks._outboxes.add(Replica(connection))
+        await asyncio.sleep(300)
+        assert 15 < len(world.notes) < 30
+    assert caplog.text.count("read-only replica") == 1

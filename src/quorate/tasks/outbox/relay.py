@@ -58,6 +58,7 @@ FULL_READ_SHARE: Final = 50
 """Full reads find the rows of longer transactions, and high priorities behind a backlog. They take
 at most 1/50 of the time."""
 RETRY_SECONDS: Final = 2.0
+"""Also how often a worker asks whether its connection leads to a replica."""
 OWN_LOOK_SECONDS: Final = 15.0
 """How often a worker looks whatever its place in line: its `localhost` may be another database."""
 QUERY_SECONDS: Final = 60.0
@@ -71,6 +72,10 @@ Tables: TypeAlias = dict[tuple[str, int], Source]
 
 class OutboxError(Exception):
     """The outbox can't be read or changed."""
+
+
+class _ReplicaError(OutboxError):
+    """The connection leads to a replica. After a switchover, a new one may reach the primary."""
 
 
 class Row(NamedTuple):
@@ -102,6 +107,7 @@ class Relay:
         self._epoch_key = queue.keys.outbox + b"epoch"
         self._epoch: int | None = None
         self._has_table = False
+        self._primary_check_at = 0.0
         self._moved: dict[str, int] = {}
         """The rows that are still to be deleted, or whose markers are: `seq` by task number."""
         self._unreadable: dict[str, None] = {}
@@ -117,19 +123,23 @@ class Relay:
         """
         database = blake2b(f"{self._source.name} {namesakes}".encode(), digest_size=8).hexdigest()
         line = Standby(context, self._queue.keys.outbox + f"{database}/".encode(), TTL_SECONDS)
-        last_error = ""
+        last_error, pause = "", RETRY_SECONDS
         try:
             while True:
                 try:
                     await outlast(lambda: self._take_turn(line, member))
                     last_error = ""
                 except OutboxError as error:
-                    if str(error) != last_error:
+                    is_repeated = str(error) == last_error
+                    # It may be a replica for good, and each look costs it a connection.
+                    is_lasting = is_repeated and isinstance(error, _ReplicaError)
+                    pause = min(2 * pause, OWN_LOOK_SECONDS) if is_lasting else RETRY_SECONDS
+                    if not is_repeated:
                         logger.warning("can't use the outbox in %s: %s", self._source.name, error)
                     last_error, self._has_table = str(error), False
                     line.leave()  # another worker may reach it
                     await self._source.close()
-                    await asyncio.sleep(RETRY_SECONDS)
+                    await asyncio.sleep(pause)
         finally:
             line.leave()
 
@@ -142,6 +152,7 @@ class Relay:
                 is_duplicate = any(name == self._source.name for name, _ in self._tables)
                 await asyncio.sleep(OWN_LOOK_SECONDS if is_duplicate else RETRY_SECONDS)
                 return
+            await self._need_primary()
             count = await self.move(member.guard, member.refresh)
             if count < PAGE and not is_first:
                 break
@@ -150,6 +161,15 @@ class Relay:
         if is_first is None:
             await self.clean()
             await self._source.close()
+
+    async def _need_primary(self) -> None:
+        """Raise now and then on a replica, whose outbox would look empty for ever."""
+        now = asyncio.get_running_loop().time
+        if now() >= self._primary_check_at:
+            ((answer,),) = await ask(self._source, DIALECTS[self._source.dialect].takes_writes)
+            if not int(answer):
+                raise _ReplicaError("it is a read-only replica, so its rows are ignored")
+            self._primary_check_at = now() + RETRY_SECONDS
 
     async def has_table(self) -> bool:
         """Return whether the database has an outbox."""

@@ -16,7 +16,7 @@ from quorate.runtime.concurrency.tasks import ended, shielded
 from quorate.sql.client.database import Database
 from quorate.store.credentials import without_password
 from quorate.store.port import Store
-from quorate.tasks.outbox.table import dialect_of, execute
+from quorate.tasks.outbox.table import DIALECTS, dialect_of, execute
 from quorate.transactions.enlisting.engines import is_django_configured
 
 if TYPE_CHECKING:
@@ -162,6 +162,7 @@ class _Driver:
 
     def __init__(self, dialect: str) -> None:
         self._is_serializable: bool | None = None if dialect == "postgresql" else False
+        self._takes_writes = DIALECTS[dialect].takes_writes
 
     def run(self, connection: object, statements: Sequence[str]) -> Sequence[Any]:
         if self._is_serializable is None:
@@ -185,7 +186,13 @@ class _Driver:
     def run_in_sqlalchemy(self, connection: Any, statements: Sequence[str]) -> Sequence[Any]:
         rows = self.run(connection, statements)
         connection.commit()  # a listener may send BEGIN in spite of AUTOCOMMIT, as for SQLite
+        if self.found_replica(statements, rows):
+            connection.invalidate()
         return rows
+
+    def found_replica(self, statements: Sequence[str], rows: Sequence[Any]) -> bool:
+        """Return whether a connection must leave its pool: a new one may reach the primary."""
+        return statements[-1] == self._takes_writes and not rows[0][0]
 
 
 def sources_of_store(store: Store) -> list[Source]:
@@ -241,7 +248,11 @@ def of_django(alias: str) -> BlockingSource:
             reset_queries()
             if not connections[alias].get_autocommit():  # the connection is this thread's own
                 connections[alias].set_autocommit(True)
-        return driver.run(connections[alias], statements)
+        rows = driver.run(connections[alias], statements)
+        if driver.found_replica(statements, rows):
+            connections[alias].connection.close()  # Django alone would return it to its pool
+            connections[alias].close()
+        return rows
 
     return BlockingSource(name, dialect, run, lambda: connections[alias].close())  # noqa: PLW0108  that of the thread
 

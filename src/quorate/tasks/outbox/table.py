@@ -43,6 +43,11 @@ class Dialect(NamedTuple):
     durably: str = "1 = 1"
     """A condition that holds, and makes its statement's commit outlast a crash of the server."""
 
+    @property
+    def takes_writes(self) -> str:
+        """A statement that returns 1, or 0 on a replica. No pool keeps a connection that said 0."""
+        return f"SELECT CASE WHEN {self.is_primary} THEN 1 ELSE 0 END"
+
 
 _IN_POSTGRESQL: Final = f"""CREATE TABLE IF NOT EXISTS {TABLE} (
     seq bigint GENERATED ALWAYS AS IDENTITY,
