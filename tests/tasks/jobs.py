@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import multiprocessing
 import os
 import signal
 import subprocess
@@ -106,3 +107,18 @@ def has_a_soft_limit() -> str:
 
 def ticks() -> None:
     note(f"tick {current_task().id}")
+
+
+@quorate.task
+def terminates_its_forks() -> list[int | None]:
+    os.kill(os.getpid(), signal.SIGTERM)  # the worker's own process outlasts that
+    codes = []
+    for _ in range(20):  # the signal may arrive before the fork has run any code
+        fork = multiprocessing.get_context("fork").Process(target=time.sleep, args=(600,))
+        fork.start()
+        fork.terminate()
+        fork.join()
+        codes.append(fork.exitcode)
+    assert not signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    os.kill(os.getpid(), signal.SIGTERM)
+    return codes

@@ -121,6 +121,11 @@ def test_a_blocking_task_can_handle_signals(client, workers) -> None:
     assert client.tasks.start(jobs.has_a_soft_limit).result(60) == "in time"
 
 
+def test_a_task_can_terminate_the_processes_that_it_forks(client, workers) -> None:
+    workers.start()
+    assert client.tasks.start(jobs.terminates_its_forks).result(60) == [-signal.SIGTERM] * 20
+
+
 def test_the_steps_of_plans_run_in_children_too(client, workers) -> None:
     def start(step, **options) -> str:
         plan = Plan()
