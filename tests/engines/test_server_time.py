@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import pytest
 from tests.conformance.cluster import Cluster
@@ -12,7 +13,7 @@ from tests.shared_servers import SharedServers
 from quorate import AsyncClient
 from quorate.node.members.clocks import ClockExchange
 from quorate.runtime.real.ports import RealClock
-from quorate.store.clock import REFRESH_MS, store_time
+from quorate.store.clock import MILLISECOND, REFRESH_MS, StoreClock, store_time
 from quorate.store.types import Range
 
 from .zookeeper_servers import HOW_TO_GET, installed
@@ -49,6 +50,20 @@ def test_every_engine_tells_its_servers_time_and_writes_no_key_for_it(
             assert not (await client.store.range(Range(b"%", b"&"))).items
 
     asyncio.run(test())
+
+
+@pytest.mark.parametrize(("error_ms", "behind_ms"), [(DAY_MS, 250), (-DAY_MS, 250), (0, 0)])
+def test_a_wrong_clock_adds_nothing_to_a_time_in_whole_seconds(
+    error_ms: int, behind_ms: int
+) -> None:
+    true_ms = 9 * DAY_MS + 250
+    own = SimpleNamespace(monotonic=lambda: 0, wall=lambda: (true_ms + error_ms) * MILLISECOND)
+
+    async def ask() -> tuple[int, int]:
+        return 9 * DAY_MS, 9 * DAY_MS
+
+    found = asyncio.run(StoreClock(ask, own, resolution_ms=1_000).read())
+    assert found.now_ms == true_ms - behind_ms
 
 
 async def days_off(cluster: Cluster, client: AsyncClient) -> tuple[int, int]:

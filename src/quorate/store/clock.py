@@ -92,8 +92,10 @@ class StoreClock:
             )
         # The answer is up to a round trip old. Within that, a correct clock here is more exact.
         slack = (self._clock.monotonic() - began) // MILLISECOND + self._resolution_ms
-        earliest, latest = (min(max(own, each), each + slack) for each in told or (own, own))
-        self._last = StoreTime(self._clock, earliest, latest)
+        earliest, latest = told or (own, own)
+        if own <= earliest + slack:  # a clock beyond that is wrong, and must make nothing due
+            earliest = max(own, earliest)
+        self._last = StoreTime(self._clock, earliest, min(max(own, latest), latest + slack))
         return self._last
 
 
