@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import timedelta
 
 import django
@@ -24,12 +25,16 @@ django.setup()
 
 # ruff: noqa: E402  these imports need the settings
 from django.core.management import call_command
-from django.db import transaction
+from django.db import connection, transaction
 from django.test.utils import setup_test_environment, teardown_test_environment
 from django.utils import timezone
 
+from quorate import AsyncClient, Client
 from quorate.drivers.django_tasks import Backend, api, task
 from quorate.tasks import Retry
+from quorate.tasks.outbox import table
+from quorate.tasks.outbox.relay import Relay
+from quorate.tasks.queue import TaskQueue
 
 call_command("migrate", verbosity=0)
 ran: list[object] = []
@@ -133,6 +138,31 @@ def test_the_result_of_a_task_that_the_code_has_lost_does_not_exist(
     monkeypatch.delitem(globals(), "plain")
     with pytest.raises(api.exceptions.TaskResultDoesNotExist):
         result.refresh()
+
+
+@pytest.mark.parametrize("name", ["", "all"])
+def test_a_row_that_outlasts_its_task_is_not_shown_as_ready(name, tmp_path, monkeypatch) -> None:
+    class Own:
+        name, dialect, raw = "shop", "sqlite", connection.connection
+
+        async def run(self, *statements: str):
+            return table.execute(self.raw, statements[-1])
+
+    async def move(task_id: str) -> None:
+        async with AsyncClient(client.url) as other:
+            await Relay(TaskQueue(other.store, "default"), Own()).move_one(task_id.split("-")[1])
+
+    with Client(f"file:{tmp_path}/store") as client:
+        monkeypatch.setattr(Backend, "client_in_test", client)
+        named = plain.using(unique=name) if name else plain
+        result = named.enqueue(1)
+        assert plain.get_result(result.id).status == "READY"
+        asyncio.run(move(result.id))
+        assert client.tasks.cancel(result.id)
+        client.tasks.delete(result.id)
+        with pytest.raises(api.exceptions.TaskResultDoesNotExist):
+            result.refresh()
+        assert plain.get_result(named.enqueue(2).id).status == "READY"
 
 
 def test_under_the_test_runner_of_django_no_call_reaches_the_real_store() -> None:

@@ -31,10 +31,11 @@ from quorate.drivers.django_tasks.api import (
 )
 from quorate.drivers.django_tasks.definition import Task, declare, new_result, start_of, task_of
 from quorate.errors import InvalidRequest, TaskMissing
-from quorate.ledger.task_records import TaskState
+from quorate.ledger.task_records import QueueKeys, TaskState
 from quorate.platforms.forks import free_in_child
 from quorate.tasks.outbox import table
 from quorate.tasks.queue import limits_of
+from quorate.tasks.starts import Start
 from quorate.transactions.encoding import values
 from quorate.transactions.steps.functions import function_at
 
@@ -116,7 +117,7 @@ class Backend(BaseTaskBackend):
     def get_result(self, result_id: str) -> Any:
         """Return the state of a task. Raises TaskResultDoesNotExist."""
         # First the outbox: a row is deleted only after the store has its task.
-        found = (table.find(connections[alias], result_id) for alias in self.databases)
+        found = (self._waiting_in(connections[alias], result_id) for alias in self.databases)
         waiting = next(filter(None, found), None)
         with suppress(TaskMissing):
             return self._stored_result(result_id)
@@ -161,6 +162,16 @@ class Backend(BaseTaskBackend):
                 raise ImproperlyConfigured(
                     f"the schedule {name!r} is invalid: {error!r}"
                 ) from error
+
+    def _waiting_in(self, connection: Any, result_id: str) -> tuple[str, Start, int] | None:
+        """Do as `table.find`, but pass over a row that was moved: it may outlast its task."""
+        if (row := table.find(connection, result_id)) is None:
+            return None
+        number, start, _ = row
+        if self.client.kv.get(table.marker_of(QueueKeys(start.queue), number)) is not None:
+            return None
+        # A worker may have deleted the row since, and then its marker.
+        return table.find(connection, result_id)
 
     def _stored_result(self, result_id: str) -> Any:
         tasks = self.client.tasks

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from quorate.errors import ConfigurationError, InvalidRequest
-from quorate.ledger.task_records import BY_NAME, encode, split_id
+from quorate.ledger.task_records import BY_NAME, QueueKeys, encode, split_id
 from quorate.runtime.real.ports import RealClock, RealRandomness
 from quorate.tasks.starts import Start
 from quorate.tasks.timing import TaskNumbers
@@ -164,6 +164,11 @@ def find(connection: Any, task_id: str) -> tuple[str, Start, int] | None:
     wanted = f"queue = '{parts[0]}' AND {matching(parts[1])} ORDER BY seq DESC LIMIT 1"
     rows = execute(connection, f"SELECT {columns} FROM {TABLE} WHERE {wanted}")
     return next(((number, start_in_row(task), int(age)) for number, task, age in rows), None)
+
+
+def marker_of(keys: QueueKeys, number: str) -> bytes:
+    """Return the key that the store has from the move of a row until after its deletion."""
+    return keys.outbox + b"moved/" + number.encode()
 
 
 def matching(number: str) -> str:
