@@ -431,3 +431,49 @@ async def test_a_worker_seldom_connects_to_a_lasting_replica(world, monkeypatch,
         await asyncio.sleep(300)
         assert 15 < len(world.notes) < 30
     assert caplog.text.count("read-only replica") == 1
+
+
+@pytest.mark.peer
+@pytest.mark.slow
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_a_worker_replaces_the_silent_connection_of_an_engine(
+    own_store, driver: str, monkeypatch, caplog
+) -> None:
+    monkeypatch.setattr(relay, "QUERY_SECONDS", 3600)
+    monkeypatch.setattr(relay, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(sources, "CLOSE_SECONDS", 0.1)
+    monkeypatch.setattr(sources, "SILENCE_SECONDS", 0.5)
+    url = own_store()
+    commit_tasks(url, 1)
+
+    async def main() -> None:
+        async with relayed(url) as network, working_on(reached_by(driver, network.url)):
+            await eventually(lambda: ran == [1])
+            for link in network.links:
+                link.drops_requests = True
+            commit_tasks(url, 2)
+            await eventually(lambda: ran == [1, 2])
+
+    asyncio.run(main())
+    assert "did not answer" in caplog.text
+
+
+@pytest.mark.peer
+@pytest.mark.slow
+def test_a_slow_statement_of_an_engine_gets_more_time(own_store, monkeypatch) -> None:
+    monkeypatch.setattr(sources, "SILENCE_SECONDS", 0.1)
+    engine = reached_by("psycopg", own_store())
+
+    async def main() -> list:
+        source, answers = sources.impatient(sources.source_of(engine)), []
+        while len(answers) < 10 and not any(answers):
+            try:
+                answers.append(await relay.ask(source, "SELECT 1 FROM pg_sleep(0.3)"))
+            except relay.OutboxError:
+                answers.append(None)
+            await source.close()
+        return answers
+
+    answers = asyncio.run(main())
+    engine.dispose()
+    assert (answers[0], answers[-1]) == (None, [(1,)])

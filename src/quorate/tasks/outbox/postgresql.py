@@ -8,13 +8,10 @@ from typing import Any, Final
 
 from quorate.engines.postgresql.address import Address
 from quorate.engines.postgresql.connection import Connection, ConnectionFailedError
+from quorate.tasks.outbox.patience import SILENCE_SECONDS, Patience
 
 CONNECT_SECONDS: Final = 5.0
 """For each server, unless the URL has a `connect_timeout`."""
-SILENCE_SECONDS: Final = 5.0
-"""A server that is silent for so long is given up. It may only be slow, as with a large backlog:
-so the next try gets twice the time, and each answer takes a little of that back."""
-SILENCE_SECONDS_MAX: Final = 60.0
 WITHOUT_OWN_SCHEMA: Final = (
     "SELECT set_config('search_path', "
     """replace(current_setting('search_path'), '"$user"', 'pg_catalog'), true)"""
@@ -32,7 +29,7 @@ class LibpqSource:
         self._first = first
         self._connection: Connection | None = None
         self._preferred = 0
-        self._patience = SILENCE_SECONDS
+        self._patience = Patience(SILENCE_SECONDS)
         self._in_use = asyncio.Lock()
 
     async def run(self, *statements: str) -> Sequence[Any]:
@@ -44,21 +41,15 @@ class LibpqSource:
                 # Serializable reads would make the application's transactions fail.
                 "BEGIN ISOLATION LEVEL READ COMMITTED",
                 # A server's process that waits for a lock does not notice that we gave up.
-                f"SET LOCAL lock_timeout = {round(self._patience * 900)}",
+                f"SET LOCAL lock_timeout = {round(self._patience.seconds * 900)}",
                 *self._first,
                 *statements,
                 "COMMIT",
             )
-            now = asyncio.get_running_loop().time
-            began = now()
-            try:
-                rows = await self._connection.rows(";".join(script).encode(), self._patience)
-            except Exception:
-                if now() - began > self._patience / 2:
-                    self._patience = min(2 * self._patience, SILENCE_SECONDS_MAX)
-                raise
-            self._patience = max(0.99 * self._patience, SILENCE_SECONDS)
-            return rows
+            with self._patience.trying():
+                return await self._connection.rows(
+                    ";".join(script).encode(), self._patience.seconds
+                )
 
     async def close(self) -> None:
         """Close its connection. The next `run` opens another."""

@@ -33,8 +33,8 @@ from quorate.recipes.context import ClaimContext
 from quorate.recipes.standby import Standby
 from quorate.store.compare import mod_revision, version
 from quorate.store.types import Commit, Compare, Content, Delete, Get, Put
-from quorate.tasks.outbox.sources import Source
-from quorate.tasks.outbox.table import DIALECTS, TABLE, matching, start_in_row
+from quorate.tasks.outbox.sources import Source, impatient
+from quorate.tasks.outbox.table import DIALECTS, TABLE, marker_of, matching, start_in_row
 from quorate.tasks.queue import TaskQueue
 from quorate.tasks.starts import Start
 from quorate.tasks.timing import now_ms
@@ -121,6 +121,7 @@ class Relay:
 
         `namesakes` is how many of the worker's earlier sources have the same name.
         """
+        self._source = impatient(self._source)
         database = blake2b(f"{self._source.name} {namesakes}".encode(), digest_size=8).hexdigest()
         line = Standby(context, self._queue.keys.outbox + f"{database}/".encode(), TTL_SECONDS)
         last_error, pause = "", RETRY_SECONDS
@@ -326,7 +327,7 @@ class Relay:
         return None
 
     def _marker(self, number: str) -> bytes:
-        return self._queue.keys.outbox + b"moved/" + number.encode()
+        return marker_of(self._queue.keys, number)
 
 
 async def has_own_table(source: Source, tables: Tables) -> bool:

@@ -16,6 +16,7 @@ from quorate.runtime.concurrency.tasks import ended, shielded
 from quorate.sql.client.database import Database
 from quorate.store.credentials import without_password
 from quorate.store.port import Store
+from quorate.tasks.outbox.patience import SILENCE_SECONDS, Patience
 from quorate.tasks.outbox.table import DIALECTS, dialect_of, execute
 from quorate.transactions.enlisting.engines import is_django_configured
 
@@ -157,6 +158,25 @@ class _OwnSource:
         """Its connections belong to the client."""
 
 
+class _ImpatientSource:
+    """Gives up on a statement of a driver that would wait for a silent connection."""
+
+    def __init__(self, source: Source) -> None:
+        self.name = source.name
+        self.dialect = source.dialect
+        self._source = source
+        self._patience = Patience(SILENCE_SECONDS)
+
+    async def run(self, *statements: str) -> Sequence[Any]:
+        with self._patience.trying():
+            async with stopping_after(self._patience.seconds):
+                return await self._source.run(*statements)
+            raise TimeoutError("the server did not answer in time")
+
+    async def close(self) -> None:
+        await self._source.close()
+
+
 class _Driver:
     """Runs statements on a program's own connections, which are in autocommit mode."""
 
@@ -193,6 +213,12 @@ class _Driver:
     def found_replica(self, statements: Sequence[str], rows: Sequence[Any]) -> bool:
         """Return whether a connection must leave its pool: a new one may reach the primary."""
         return statements[-1] == self._takes_writes and not rows[0][0]
+
+
+def impatient(source: Source) -> Source:
+    """Return a source that soon gives up on a silent server, for a caller that tries again."""
+    has_foreign_driver = isinstance(source, BlockingSource | _AsyncEngineSource)
+    return _ImpatientSource(source) if has_foreign_driver and source.dialect != "sqlite" else source
 
 
 def sources_of_store(store: Store) -> list[Source]:
