@@ -22,6 +22,8 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells how much was sent"),
 ]
 VALUE, PIECE, RATE, PATIENCE = b"v" * 900_000, 4096, 80_000, 120
+KEY = "over a thin link"
+"""It begins no key of the other tests, which share the server."""
 
 
 class ThinLink:
@@ -64,11 +66,11 @@ async def thin_link(url: str) -> AsyncIterator[ThinLink]:
 
 async def transfer(client: AsyncClient, how: str) -> None:
     if how == "put":
-        await client.kv.put("large", VALUE)
+        await client.kv.put(KEY, VALUE)
     elif how == "get":
-        assert (await client.kv.get("large")).value == VALUE
+        assert (await client.kv.get(KEY)).value == VALUE
     elif how == "range":
-        assert (await client.kv.range(prefix="large")).items[0].value == VALUE
+        assert (await client.kv.range(prefix=KEY)).items[0].value == VALUE
     else:
         async with client.queue("large jobs").take() as job:
             assert job.value == VALUE
@@ -81,7 +83,7 @@ def test_on_postgresql_renewals_overtake_a_transfer(postgresql_url: str, how: st
             thin_link(postgresql_url) as link,
             AsyncClient(link.url, timeout=PATIENCE) as client,
         ):
-            await client.kv.put("large", VALUE)
+            await client.kv.put(KEY, VALUE)
             await client.queue("large jobs", ttl=PATIENCE).put(VALUE)
             lease, link.is_thin = (await client.kv.grant(PATIENCE)).id, True
             moving = asyncio.create_task(transfer(client, how))
@@ -104,7 +106,7 @@ def test_on_zookeeper_a_connection_that_carries_data_is_kept(
 ) -> None:
     async def body(url: str) -> None:
         async with thin_link(url) as link, AsyncClient(link.url, timeout=PATIENCE) as client:
-            await client.kv.put("large", VALUE)
+            await client.kv.put(KEY, VALUE)
             watch = client.store.watch(WatchRequest(b"other"))  # now the client sends pings
             await watch.started()
             before, link.is_thin = link.connections, True
@@ -124,14 +126,14 @@ def test_on_etcd_a_transfer_is_not_begun_again_and_renewals_overtake_it(
 ) -> None:
     async def body(url: str) -> None:
         async with thin_link(url) as link, AsyncClient(link.url, timeout=PATIENCE) as client:
-            revision = await client.kv.put("large", VALUE)
+            revision = await client.kv.put(KEY, VALUE)
             lease, link.is_thin = (await client.kv.grant(PATIENCE)).id, True
             told: list[bool] = []
             client.follow_connection(told.append)
             before = link.carried
 
             async def watch() -> None:
-                async for event in client.kv.watch("large", from_revision=revision):
+                async for event in client.kv.watch(KEY, from_revision=revision):
                     assert event.kv.value == VALUE
                     return
 

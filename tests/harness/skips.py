@@ -14,7 +14,7 @@ EXPECTED: Final = (
     "changesets make an integer of it",
     "SQLite does not check foreign keys by default",
     "SQLite has no SELECT ... FOR UPDATE",
-    "on ZooKeeper, a worker can't take an element that has a lease",
+    "on ZooKeeper, a worker can't attach keys to the lease of an element",
     "etcdctl 3.4 can't count",
     # Tests of other projects' suites that don't apply.
     "a statement has one result",
