@@ -7,11 +7,12 @@ documentation of `threading`). Python runs its handler only when the call has re
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import sys
 from collections.abc import Callable
 from operator import methodcaller
-from threading import Lock
+from threading import Lock, local
 from typing import Final
 
 CHECK_SECONDS: Final = 0.1
@@ -55,3 +56,29 @@ acquire: Final[Callable[[Lock], object]] = (
     _acquire_in_steps if sys.platform == "win32" else methodcaller("acquire")
 )
 """Waits for a lock until it has it, or a signal handler raises an error."""
+
+
+def ignore_except_in_forks(*numbers: signal.Signals) -> None:
+    """Ignore signals in this process, but not in its forks: `multiprocessing` must end those."""
+
+    def ignore(*_: object) -> None:
+        """Unlike SIG_IGN, a handler is not passed on to other programs."""
+
+    earlier = {number: signal.signal(number, ignore) for number in numbers}
+    if sys.platform != "win32":
+        forking = local()
+
+        def hold() -> None:
+            # A signal that reached the fork before it has its handlers back would be lost.
+            forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+
+        def release() -> None:
+            signal.pthread_sigmask(signal.SIG_SETMASK, forking.mask)
+
+        def restore() -> None:
+            for number, handler in earlier.items():
+                if signal.getsignal(number) is ignore:  # the program may have set its own
+                    signal.signal(number, handler)
+            release()
+
+        os.register_at_fork(before=hold, after_in_parent=release, after_in_child=restore)
