@@ -107,6 +107,17 @@ def test_a_handover_seals_all_data_of_an_original_that_still_answers(
     assert [stores.save(stores.new, "--keep", 1)] == stores.backups()
 
 
+def test_an_upload_that_a_handover_interrupts_names_the_successor(stores: Stores) -> None:
+    with Client(stores.old) as old:
+        old.files.write("earlier", b"x")
+        stores.save(stores.old)
+        writer = old.files.open("late", "wb")
+        writer.write(bytes(3 * 1024 * 1024))  # from now on, it goes straight to the nodes
+        stores.restore("--handover")
+        with pytest.raises(StoreSealed, match=stores.new), writer:
+            writer.write(bytes(3 * 1024 * 1024))
+
+
 def test_going_back_from_a_handover_seals_the_successor(stores: Stores, run: Operator) -> None:
     stores.save(stores.old)
     stores.restore("--handover")

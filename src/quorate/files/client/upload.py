@@ -11,7 +11,14 @@ from weakref import WeakSet
 
 import msgspec
 
-from quorate.errors import ConnectionLost, DiskFull, PermissionDenied, QuorateError, Unavailable
+from quorate.errors import (
+    ConnectionLost,
+    DiskFull,
+    PermissionDenied,
+    QuorateError,
+    StoreSealed,
+    Unavailable,
+)
 from quorate.files.checksums import sums_of
 from quorate.files.client.chunk_router import ChunkRouter
 from quorate.files.client.download import Place, fetch
@@ -378,7 +385,7 @@ class Upload:
             await asyncio.gather(*map(send, nodes))
 
     def _error(self, chunk: _Chunk) -> QuorateError:
-        if isinstance(self._trouble, PermissionDenied):
+        if isinstance(self._trouble, PermissionDenied | StoreSealed):
             return self._trouble
         kind = DiskFull if isinstance(self._trouble, DiskFull) else Unavailable
         error = kind(
