@@ -218,12 +218,8 @@ def test_existing_data_follows_the_number_of_copies(kind: Kind) -> None:
             await write_all(kind, client, b"1")
             assert (await cluster.replicated(client)).failures_tolerated == 1
             await cluster.store(client).set_copies(5)
+            assert (await cluster.store(client).health()).copies == 5
             await write_all(kind, client, b"2")
-
-            async def has_setting() -> bool:
-                return (await cluster.store(client).health()).copies == 5
-
-            await until(has_setting)  # the node that surveys may be a follower
             assert (await cluster.replicated(client)).failures_tolerated == 2
             for node in cluster.nodes[:2]:
                 node.kill()
