@@ -29,6 +29,14 @@ def counts_key_by_key(store: Store) -> bool:
     return hasattr(store, "page")
 
 
+def enqueue_instead(store: Store) -> Callable[[bytes, bytes, bytes], Awaitable[None]] | None:
+    """Return the call that deletes a key and enqueues a value in one step, or None.
+
+    Only an engine that numbers a queue's elements itself has one. On the others, a commit does it.
+    """
+    return getattr(store, "enqueue_instead", None)
+
+
 def is_lost(store: Store, revision: int) -> bool:
     """Return whether the store has handed out a revision, and then lost it in a failover.
 

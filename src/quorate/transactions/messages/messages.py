@@ -29,6 +29,7 @@ from quorate.protocol.commit import PartState
 from quorate.recipes.queues import Queue
 from quorate.runtime.concurrency.tasks import TaskScope
 from quorate.store.compare import version
+from quorate.store.optional import enqueue_instead
 from quorate.store.port import Store
 from quorate.store.transaction_keys import HOLD
 from quorate.store.types import (
@@ -154,8 +155,7 @@ class Messages:
         unsent = version(record) > 0
         while True:
             try:
-                # ZooKeeper numbers the elements itself.
-                if (instead := getattr(self._store, "enqueue_instead", None)) is not None:
+                if (instead := enqueue_instead(self._store)) is not None:
                     await instead(record, *_place_and_value(part))
                     return
                 reserved = await self._store.commit(when=[unsent], then=[Put(record, encode(part))])
