@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, NamedTuple
 
 import pytest
@@ -69,6 +70,13 @@ FAULTS = {
 @pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
 def test_a_planted_fault_is_found(fault: Fault, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fault.owner, fault.name, fault.replacement)
-    with pytest.raises(AssertionError, match=fault.complaint):  # noqa: PT012  by any of the seeds
-        for seed in SEEDS:
+    # A fault has several symptoms, and which seed shows which changes with the product's timing.
+    others = []
+    for seed in SEEDS:
+        try:
             simulate(seed, len(fault.procedures), fault.procedures)
+        except AssertionError as complaint:
+            if re.search(fault.complaint, str(complaint)):
+                return
+            others.append(complaint)
+    pytest.fail(f"no seed complains of {fault.complaint!r}; other complaints: {others}")
