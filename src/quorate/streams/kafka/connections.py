@@ -62,6 +62,8 @@ class Connections:
         """It gets all that any broker can answer, since another one may know less than it."""
         self._pauses: dict[tuple[Host, type], float] = {}
         """Until when a broker wants no further request of a kind, because of a quota."""
+        self._failures: dict[Host, str] = {}
+        """Why a broker last failed, other than by silence. An answer clears it."""
         self._closed = asyncio.Event()
 
     async def tries(self, seconds: float | None = None) -> AsyncIterator[float]:
@@ -111,8 +113,8 @@ class Connections:
             if not isinstance(error, errors.KafkaError | OSError | EOFError):
                 raise
             self._avoid(host)
-            reason = f"{host[0]}:{host[1]}: {str(error) or type(error).__name__}"
-            raise RetryError(reason, was_sent=connection is not None) from error
+            raise RetryError(self._explain(host, error), was_sent=connection is not None) from error
+        self._failures.pop(host, None)
         if pause := getattr(response, "throttle_time_ms", 0) / 1000:
             # The broker reads nothing from this connection meanwhile.
             kind = host, type(request)
@@ -121,6 +123,16 @@ class Connections:
         else:
             self._give_back(host, connection)
         return response
+
+    def _explain(self, host: Host, error: BaseException) -> str:
+        """Say why a request has failed, and remember it."""
+        cause = str(error) or type(error).__name__
+        if not isinstance(error, TimeoutError):
+            self._failures[host] = cause
+        elif earlier := self._failures.get(host):
+            # The last try may have had only a moment, so its timeout alone would mislead.
+            cause += f", and before that: {earlier}"
+        return f"{host[0]}:{host[1]}: {cause}"
 
     def _give_back(self, host: Host, connection: Any) -> None:
         self._busy.discard(connection)
