@@ -9,10 +9,12 @@ from types import ModuleType
 
 import pytest
 from tests.gateways.zookeeper.ensembles import ensemble_under_test
+from tests.waiting import until
 
 # kazoo imports them for the certificates of its own servers, which it does not start here.
 sys.modules.update({name: ModuleType(name) for name in ("jks", "OpenSSL")})
 
+from kazoo.protocol.connection import ConnectionHandler  # noqa: E402
 from kazoo.testing import harness  # noqa: E402
 
 LEFT_OUT = ("gevent_handler", "eventlet_handler", "TestReconfig", "TestSSLClient", "GSSAPI")
@@ -53,6 +55,23 @@ class Cluster(list):
 
     def get_logs(self):
         return []
+
+
+@pytest.fixture(autouse=True)
+def _log_in_after_the_first_request(request, monkeypatch):
+    """End a race between two threads of kazoo in its tests of a refused login.
+
+    They expect the error from the first request of `start()`. If the refusal comes before that
+    request is queued, `start()` raises a timeout instead.
+    """
+    if request.node.name == "test_invalid_sasl_auth":
+        log_in = ConnectionHandler._authenticate_with_sasl
+
+        def log_in_later(self, *arguments):
+            until(lambda: self.client._queue)
+            log_in(self, *arguments)
+
+        monkeypatch.setattr(ConnectionHandler, "_authenticate_with_sasl", log_in_later)
 
 
 def pytest_addoption(parser):
