@@ -8,14 +8,14 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
+from kazoo.protocol.connection import ConnectionHandler
 from tests.gateways.zookeeper.ensembles import ensemble_under_test
 from tests.waiting import until
 
 # kazoo imports them for the certificates of its own servers, which it does not start here.
 sys.modules.update({name: ModuleType(name) for name in ("jks", "OpenSSL")})
 
-from kazoo.protocol.connection import ConnectionHandler  # noqa: E402
-from kazoo.testing import harness  # noqa: E402
+from kazoo.testing import harness  # noqa: E402  it imports the two modules above
 
 LEFT_OUT = ("gevent_handler", "eventlet_handler", "TestReconfig", "TestSSLClient", "GSSAPI")
 """The same tests with other kinds of threads, and those that need more than a plain server."""
