@@ -41,6 +41,10 @@ def hanging(node: Node) -> Iterator[None]:
         released.set()
 
 
+def seconds_hung(node: Node) -> float:
+    return max(node._parts.host.hanging_logs.values(), default=0)
+
+
 def test_the_node_stops_and_the_others_go_on(tmp_path: Path) -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:
@@ -68,11 +72,7 @@ def test_nodes_that_nobody_can_replace_report_their_disks_and_wait(
             with ExitStack() as disks:
                 for node in nodes:
                     disks.enter_context(hanging(node))
-                await until(
-                    lambda: all(
-                        max(n._parts.host.hanging_logs.values(), default=0) > 4 for n in nodes
-                    )
-                )
+                await until(lambda: all(seconds_hung(node) > 4 for node in nodes))
                 assert not cluster.failures()
                 assert {node.status(0).fault for node in nodes} == {DISK_HANGS}
                 health = await nodes[0].health.report()
@@ -81,6 +81,27 @@ def test_nodes_that_nobody_can_replace_report_their_disks_and_wait(
             await client.kv.put("key", "after")
 
     with_cluster(tmp_path, names, test)
+
+
+def test_when_shared_storage_comes_back_the_last_disk_gets_time_to_follow(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hanging_disk, "STOP_AFTER_SECONDS", 4)
+
+    async def test(cluster: Cluster) -> None:
+        first, second, last = cluster.nodes.values()
+        with hanging(last):
+            with hanging(first), hanging(second):
+                await until(lambda: seconds_hung(last) > 4)
+            await until(lambda: not first.status(0).fault and not second.status(0).fault)
+            alone_since = seconds_hung(last)
+            await until(lambda: cluster.failures() or seconds_hung(last) >= alone_since + 2)
+            assert not cluster.failures()
+            error = await asyncio.wait_for(shielded(last.failed), 60)
+            assert "has not finished a write" in str(error)
+        await cluster.stop("c")
+
+    with_cluster(tmp_path, "abc", test)
 
 
 async def reports_a_hang(node: Node, title: str) -> None:

@@ -21,9 +21,17 @@ STOP_AFTER_SECONDS: Final = 15
 
 async def stop_if_disk_hangs(host: Host, survey: Survey) -> None:
     """Watch the node's logs for as long as it runs."""
+    grace_seconds = 0.0
     while True:
         await asyncio.sleep(POLL_SECONDS)
-        if _has_hung_too_long(host) and await _is_spare(host, survey) and _has_hung_too_long(host):
+        if not host.hanging_logs:
+            grace_seconds = 0
+        elif not await _is_spare(host, survey):
+            # Shared storage comes back to one node after another, and the last one must not exit.
+            grace_seconds = STOP_AFTER_SECONDS
+        elif grace_seconds > 0:
+            grace_seconds -= POLL_SECONDS
+        elif _has_hung_too_long(host):
             host.fail(
                 StorageFailed(
                     f"the disk of {host.directory} has not finished a write for "
