@@ -250,6 +250,42 @@ def test_a_file_that_is_published_just_before_a_sweep_keeps_its_bytes(
     with_files(body)
 
 
+@pytest.mark.parametrize("compacted", ["never", "before", "during", "before and during"])
+def test_what_is_removed_during_a_sweep_goes_as_well(
+    monkeypatch: pytest.MonkeyPatch, compacted: str
+) -> None:
+    all_entries = garbage_collector.all_entries
+
+    async def body(files: Files, kept: Kept) -> None:
+        store, changed = files.access.tree.store, asyncio.Event()
+
+        async def list_and_change(history):
+            monkeypatch.setattr(garbage_collector, "all_entries", all_entries)
+            async for entries in all_entries(history):
+                yield entries
+            await files.remove("removed")
+            await files.write("replaced", b"new")
+            await files.rename("renamed", "elsewhere")
+            await files.write("brief", b"brief")
+            await files.remove("brief")
+            if "during" in compacted:
+                await store.compact(await store.put(b"other", b""))
+            changed.set()
+
+        for name in ("removed", "replaced", "renamed"):
+            await files.write(name, b"old")
+        await kept(3)
+        monkeypatch.setattr(garbage_collector, "all_entries", list_and_change)
+        if "before" in compacted:
+            await store.compact(await store.put(b"other", b""))
+        files._router._node._garbage.sweep_soon()
+        await changed.wait()
+        await kept(2)
+        assert [await files.read(name) for name in ("replaced", "elsewhere")] == [b"new", b"old"]
+
+    with_files(body)
+
+
 def test_a_copy_that_was_made_in_vain_goes_before_the_regular_sweep(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -218,7 +218,7 @@ class GarbageCollector:
         machine = self._machine()
         history = machine.history
         pin = history.pin()
-        seen = machine.revision
+        begun = seen = machine.revision
         needed: set[bytes] = set()
         async for entries in all_entries(history):
             for each in entries:
@@ -233,14 +233,16 @@ class GarbageCollector:
                 needed.update(self._extents_of(change))
             seen = changes[-1].mod_revision
             await asyncio.sleep(0)
-        del pin
         suspects, self._suspects = self._suspects, {}
-        # Later changes wait: what they publish is not in `needed`, and `_follow` has to keep it.
-        if not await self._follow(until=seen):
-            self._seen = seen
-        # `_follow` may not have seen what was published before the end of this sweep.
+        if not await self._follow(until=begun):
+            self._seen = begun
+        # `_follow` may not have seen what was published before this sweep.
         for files in (self._waiting, self._doomed, self._service.unpublished):
             self._keep(needed.intersection(files))
+        # `needed` also has what was removed during the sweep, so these changes must come last.
+        while changes := self._changes_in(history, until=seen):
+            await self._look_at(history, changes)
+        del pin
         self._doom_suspects([file for file in suspects if file not in needed])
         await self._claim_others(needed)
 
@@ -259,25 +261,32 @@ class GarbageCollector:
         """Look at the changes up to a revision, or up to now. Return False if some are gone."""
         while not self._has_missed():
             history = self._machine().history
-            changes = history.changes(self._seen + 1, SLICE)
-            changes = [each for each in changes if each.mod_revision <= until]
-            if not changes:
+            if not (changes := self._changes_in(history, until)):
                 return True
-            entries = [change for change in changes if change.key.startswith(ENTRIES)]
-            befores = iter(await _replaced_by(history, entries))
-            due = asyncio.get_running_loop().time() + GRACE_SECONDS
-            for _, step in groupby(entries, attrgetter("mod_revision")):
-                together = list(step)
-                for before in islice(befores, len(together)):
-                    for file in self._replaced(before):
-                        self._waiting.setdefault(file, due)
-                for change in together:
-                    # It may have got another name in the same step.
-                    self._keep(self._extents_of(change))
-            self._seen = changes[-1].mod_revision
-            if len(changes) >= SLICE:
-                await asyncio.sleep(0)
+            await self._look_at(history, changes)
         return False
+
+    def _changes_in(self, history: History, until: float) -> list[KeyValue]:
+        """Return the next changes to look at, up to a revision."""
+        changes = history.changes(self._seen + 1, SLICE)
+        return [each for each in changes if each.mod_revision <= until]
+
+    async def _look_at(self, history: History, changes: list[KeyValue]) -> None:
+        """Note which bytes have lost their names by the next changes, and which have got one."""
+        entries = [change for change in changes if change.key.startswith(ENTRIES)]
+        befores = iter(await _replaced_by(history, entries))
+        due = asyncio.get_running_loop().time() + GRACE_SECONDS
+        for _, step in groupby(entries, attrgetter("mod_revision")):
+            together = list(step)
+            for before in islice(befores, len(together)):
+                for file in self._replaced(before):
+                    self._waiting.setdefault(file, due)
+            for change in together:
+                # It may have got another name in the same step.
+                self._keep(self._extents_of(change))
+        self._seen = changes[-1].mod_revision
+        if len(changes) >= SLICE:
+            await asyncio.sleep(0)
 
     def _keep(self, files: Iterable[bytes]) -> None:
         """Note that names have these bytes."""
