@@ -88,7 +88,9 @@ def test_on_postgresql_renewals_overtake_a_transfer(postgresql_url: str, how: st
             lease, link.is_thin = (await client.kv.grant(PATIENCE)).id, True
             moving = asyncio.create_task(transfer(client, how))
             # That outlasts a connection's patience, and the read of the seal that renewals need.
-            while link.carried_slowly < 4 * RATE:
+            # Renewals without a pause would count as much as the transfer, and halve the time.
+            for seconds in range(1, 5):
+                await eventually(lambda: link.carried_slowly > seconds * RATE)  # noqa: B023  awaited here
                 await client.kv.keep_alive(lease)
             assert link.carried_slowly < len(VALUE)
             link.is_thin = False
