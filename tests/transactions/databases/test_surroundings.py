@@ -69,15 +69,22 @@ def engine_for(url, driver, **options):
     return create(make_url(url).set(drivername=f"postgresql+{driver}"), **options)
 
 
+@pytest.fixture(scope="session")
+def app_role(databases):
+    """Create the roles once: they belong to the server, and a process may return to this module."""
+    sql(
+        databases(POSTGRESQL),
+        f"CREATE ROLE {TENANT}",
+        f"CREATE ROLE {APP} LOGIN NOINHERIT IN ROLE {TENANT}",
+        f"CREATE ROLE {WORKER} LOGIN IN ROLE {APP}",
+    )
+    return APP
+
+
 @pytest.fixture(scope="module")
-def bank(own_databases):
+def bank(own_databases, app_role):
     url = make_url(own_databases(POSTGRESQL))
-    roles = [
-        f"{TENANT}",
-        f"{APP} LOGIN NOINHERIT IN ROLE {TENANT}",
-        f"{WORKER} LOGIN IN ROLE {APP}",
-    ]
-    sql(url, *(f"CREATE ROLE {each}" for each in roles), f"GRANT ALL ON SCHEMA public TO {APP}")
+    sql(url, f"GRANT ALL ON SCHEMA public TO {app_role}")
     return url
 
 
