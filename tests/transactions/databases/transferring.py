@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import random
 import sys
+import threading
 import time
 from contextlib import suppress
 
@@ -17,11 +18,15 @@ ADD = text("UPDATE purse SET money = money + :amount WHERE id = :id")
 
 
 def main(seed: str, url: str, *databases: str) -> None:
-    """Move money in both ways of taking part."""
+    """Move money in both ways of taking part, and end the transfers of killed programs."""
     logging.disable(logging.CRITICAL)
     random.seed(seed)
     engines = [create_engine(each, pool_pre_ping=True) for each in databases]
     with Client(url) as client:
+        # Without a worker, the accounts that killed programs have locked would stay locked.
+        for engine in engines:
+            client.transactions.add(engine)
+        threading.Thread(target=client.transactions.work, daemon=True).start()
         moved = client.counter("moved")
         while True:
             amount, undo = random.randint(-9, 9), random.random() < 0.3
