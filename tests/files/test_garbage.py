@@ -194,18 +194,23 @@ def test_an_upload_without_an_end_goes_with_its_lease(monkeypatch: pytest.Monkey
     async def run() -> None:
         async with quorate.AsyncClient("memory:files-left") as stays:
             await stays.files.write("a", b"1")
-            leaves = quorate.AsyncClient("memory:files-left")
-            writer = leaves.files.writer("b")
-            await writer.write(b"2" * 3_000_000)
             router = stays.files._router
             assert isinstance(router, LocalRouter)
             assert router._node is not None
             service = router._node.service
+
+            async def nothing_is_unpublished() -> None:
+                async with asyncio.timeout(20):
+                    while service.unpublished:  # noqa: ASYNC110  as above
+                        await asyncio.sleep(0.001)
+
+            await nothing_is_unpublished()  # the node learns of the name at its next look
+            leaves = quorate.AsyncClient("memory:files-left")
+            writer = leaves.files.writer("b")
+            await writer.write(b"2" * 3_000_000)
             assert len(service.unpublished) == 1
             await leaves.close()
-            async with asyncio.timeout(20):
-                while service.unpublished:  # noqa: ASYNC110  as above
-                    await asyncio.sleep(0.001)
+            await nothing_is_unpublished()
             assert await stays.files.read("a") == b"1"
 
     asyncio.run(run())
