@@ -44,6 +44,30 @@ async def test_a_task_wakes_one_of_40_idle_workers(world, seconds: int, requests
     assert (await cost_of_tasks(world, seconds=seconds))["requests"] <= requests
 
 
+@pytest.mark.parametrize(("workers", "seconds"), [(1, 0), (8, 0.005), (8, 0.015), (8, 0.03)])
+@in_world
+async def test_idle_workers_do_a_burst_about_as_fast_as_a_backlog(
+    world, workers: int, seconds: float
+) -> None:
+    async def start_tasks() -> None:
+        await asyncio.gather(*(world.tasks.start(sleeps, seconds) for _ in range(200)))
+
+    async def seconds_until_all_have_begun() -> float:
+        began = world.now
+        while world.notes.count("begins") < 200:  # noqa: ASYNC110  virtual time
+            await asyncio.sleep(0.01)
+        return world.now - began
+
+    await start_tasks()
+    for _ in range(workers):
+        world.worker(concurrency=1)
+    backlog = await seconds_until_all_have_begun()
+    await asyncio.sleep(1)
+    world.notes.clear()
+    await start_tasks()
+    assert await seconds_until_all_have_begun() < 2 * backlog
+
+
 @in_world
 async def test_a_worker_with_many_slots_gets_more_than_a_page_after_it_has_waited(world) -> None:
     frozen = world.worker()

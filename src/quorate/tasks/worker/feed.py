@@ -296,8 +296,9 @@ class Feed:
                     self._offer()
                     if self._heads:
                         await asyncio.sleep(LINGER_SECONDS)
-                    if self._heads:
-                        return True
+                        # More tasks may have come meanwhile. A read shows all of them at once,
+                        # where the watch would have them linger one after another.
+                        return bool(self._heads)
         finally:
             self._fresh_until = 0.0
             await watch.close()
