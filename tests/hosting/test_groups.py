@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import errno
+import gc
 import logging
+import weakref
 from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
@@ -30,6 +32,8 @@ from quorate.simulation.workloads.databases import DATABASE
 from quorate.simulation.world import World
 from quorate.sql.client.streams import read_parts
 from quorate.sql.server.copies.group_replica import DatabaseReplica
+from quorate.sql.server.hosted import Databases
+from quorate.streams.server.hosted import Streams
 
 pytestmark = pytest.mark.slow
 
@@ -71,6 +75,32 @@ def test_the_files_of_a_deleted_database_go_also_from_a_node_that_was_away() -> 
             await cluster.replicated(client)
             await asyncio.sleep(1)
             assert [len(files_of(node)) for node in cluster.nodes] == [1, 1, 1]
+
+    Cluster().run(test)
+
+
+@pytest.mark.parametrize("service", [Databases, Streams])
+def test_a_deleted_group_gives_its_memory_back(service: type) -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            database, topic = client.database("d"), client.topic("t")
+            await database.execute("CREATE TABLE t(a)")
+            for _ in range(10):
+                await database.execute("INSERT INTO t VALUES (?)", [b"." * 50_000])
+                await topic.send(b"." * 50_000)
+            await asyncio.sleep(10)  # the sweeps of the nodes have seen the copies
+            hosted = [node.node.service(service).all.hosted for node in cluster.nodes]
+            copies = weakref.WeakSet(copy for each in hosted for copy in each.values())
+            logs = [copy.group.raft.core.log for copy in copies]
+            assert [log.memory_bytes > 500_000 for log in logs] == [True] * 3
+            await database.drop()
+            await topic.delete()
+            await until(lambda: asyncio.sleep(0, not any(hosted)))
+            # A node seldom collects old cycles, so the entries must not wait for that.
+            assert [log.memory_bytes for log in logs] == [0] * 3
+            await asyncio.sleep(10)
+            gc.collect()
+            assert not copies
 
     Cluster().run(test)
 

@@ -518,6 +518,21 @@ def test_a_node_that_has_missed_a_tombstone_does_not_bring_its_key_back() -> Non
     small().run(test)
 
 
+def test_a_deleted_shard_frees_its_batches_without_the_garbage_collector() -> None:
+    async def test(cluster: Cluster) -> None:
+        async with cluster.client() as client:
+            await send(client, range(3))
+            await asyncio.sleep(1)
+            shards = [replica_on(node).storage.shard for node in cluster.nodes]
+            assert all(shard.tail_bytes for shard in shards)
+            await client.topic("t").delete()
+            await asyncio.sleep(3)
+            assert not any(map(replica_on, cluster.nodes))
+            assert not any(log.tail for shard in shards for log in shard.logs.values())
+
+    Cluster().run(test)
+
+
 def test_retention_and_deletion_free_the_disk() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:

@@ -368,6 +368,7 @@ class GroupSet(Generic[ReplicaT]):
             await self._remove(directories)
             if (last := copy.last_entry()) is not None:
                 self.log.release(copy.log_number, last)
+            copy.discard()
             del self.hosted[copy.place.group]
             self._deleting.discard(copy.place.group)
             self._follow()

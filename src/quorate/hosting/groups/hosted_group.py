@@ -118,6 +118,8 @@ class HostedGroup(Generic[ReplicaT]):
         """Whether this copy has to be made anew."""
         self.takes_entries: Callable[[AppendRequest], bool] = lambda _: True
         """Returns False to ignore a leader's entries for now."""
+        self.on_discard: Callable[[], None] = lambda: None
+        """Frees what the replica has in memory, once no checkpoint can need it any more."""
         self.group: RaftGroup
         self._host = host
         self._events = events
@@ -318,7 +320,7 @@ class HostedGroup(Generic[ReplicaT]):
             self._changing.cancel()
         if not self.trouble:
             self.trouble = f"this node's copy of {self.title} is closed"
-            self._journal.on_pinned.pop(self.log_number, None)
+            self._journal.forget(self.log_number)
             self.group.transfer(0)
             self.group.close()
             self.group.fail_waiting()
@@ -331,6 +333,16 @@ class HostedGroup(Generic[ReplicaT]):
     def evict_log(self) -> None:
         """Free the memory of the log's applied entries, now or after a checkpoint."""
         self._snapshots.evict()
+
+    def discard(self) -> None:
+        """Free the data that a deleted copy has in memory. Call it after `end_tasks`.
+
+        A copy has reference cycles, and the garbage collector may not reach those for a long time.
+        """
+        if hasattr(self, "group"):
+            log = self.group.raft.core.log
+            log.evict(log.last_index, 0)
+        self.on_discard()
 
     def last_entry(self) -> tuple[int, int] | None:
         """Return index and term of the last entry in the node's log, or None if there is none."""

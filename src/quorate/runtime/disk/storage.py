@@ -349,7 +349,7 @@ class LoggedStorage(Storage):
     def stop(self) -> RecoveredGroup:
         """Accept no more writes. Return what a new storage on this log has to begin with."""
         self._closed = True
-        self._journal.on_pinned.pop(self._group, None)
+        self._journal.forget(self._group)
         if self._timer is not None:
             self._timer.cancel()
         changes: list[Change] = []

@@ -191,6 +191,12 @@ class Journal:
     def _result_of(self, function: Callable[..., object], *arguments: object) -> Awaitable[Any]:
         return outcome_of(lambda done: self._run_in_background(done, function, *arguments))
 
+    def forget(self, group: int) -> None:
+        """Drop the callbacks of a group that has closed: they would keep all of it in memory."""
+        self.on_pinned.pop(group, None)
+        self.on_short.pop(group, None)
+        self.takes_snapshots.discard(group)
+
     def reclaim(self, but: Container[int]) -> None:
         """Let the groups give up their entries, and give unused segments back to the disk."""
         self._run_in_background(self._prepared, self._wal.trim)
@@ -206,7 +212,6 @@ class Journal:
 
         def ask(pinning: Mapping[int, int] | None, error: BaseException | None) -> None:
             self._prepared(None, error)
-            self.on_short = {g: each for g, each in self.on_short.items() if g in self.on_pinned}
             allowed = 1 if self.is_short else PINNED_SEGMENTS_SHORT
             for group, segments in (pinning or {}).items():
                 if segments <= allowed or self.disk_full or self._closed:

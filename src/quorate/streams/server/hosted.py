@@ -109,12 +109,12 @@ class Streams(GroupService[ShardReplica]):
         return ShardReplica(host, directory, name, on_start=self._started)
 
     def _started(self, replica: ShardReplica) -> None:
-        self._running = {each: parts for each, parts in self._running.items() if not each.is_closed}
         self._running[replica] = (
             ShardLeader(self.host, self.catalog, self._space, replica),
             Maintenance(self.host, self.catalog, self._space, replica),
         )
         copy = self.all.hosted[replica.log.group]
+        copy.on_discard = replica.storage.shard.release_tails
 
         def may_take(size: int) -> bool:
             # A new copy knows no voters before its first snapshot.
@@ -136,6 +136,7 @@ class Streams(GroupService[ShardReplica]):
     async def _collect_shards(self) -> None:
         while True:
             await asyncio.sleep(TICK_SECONDS)
+            self._running = {e: parts for e, parts in self._running.items() if not e.is_closed}
             for name in [each for each in self._opened if self.all.copy_of(each) is None]:
                 del self._opened[name]
                 self.host.damage.healed_all(SERVICE, name)

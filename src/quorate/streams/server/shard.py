@@ -103,6 +103,11 @@ class Shard:
                 self.dropped_logs.append(log)
         self.wake_all()
 
+    def release_tails(self) -> None:
+        """Free the batches in memory. Nothing may read from the shard afterwards."""
+        for log in self.logs.values():
+            self.tail_bytes -= log.release(log.end)
+
     def wake_all(self) -> None:
         """End the wait of all fetches."""
         for partition in list(self._waiting):
