@@ -72,6 +72,7 @@ class Side:
         self.address = address
         self.wires = {user: connect(address, user) for user in USERS}
         self._ids: defaultdict[str, list[Any]] = defaultdict(list)
+        self._producing: str | None = None
 
     def close(self) -> None:
         for wire in self.wires.values():
@@ -82,9 +83,10 @@ class Side:
     ) -> dict[str, Any]:
         """Return an answer. `edit` changes it before its ids are numbered."""
         answers = []
+        if api in ON_NEWEST_CONNECTION:
+            self._take_over_producers(user)
 
         def is_answered() -> bool:
-            self._keep_newest(user, api)
             response = self.wires[user].ask(api, version, **self.translated(values))
             answers.append(response.to_dict(json=False))
             return not codes_in(answers[-1]) & BUSY
@@ -94,12 +96,16 @@ class Side:
             edit(answers[-1])
         return self.plain(answers[-1])
 
-    def _keep_newest(self, user: str, api: str) -> None:
-        """Use a new connection where the gateway would close an older one of a producer."""
-        is_stale = api in ON_NEWEST_CONNECTION and user != next(reversed(self.wires))
-        if (is_stale or self.has_answered(user)) and differs("A delayed commit"):
-            self.wires.pop(user).__exit__()
-            self.wires[user] = connect(self.address, user)
+    def _take_over_producers(self, user: str) -> None:
+        """Give up the connection that producers have used, and go on with a newer one of `user`.
+
+        The gateway closes a producer's older connection, and that may arrive after its answer.
+        """
+        if self._producing not in (None, user) and differs("A delayed commit"):
+            for each in (self._producing, user):
+                self.wires[each].__exit__()
+                self.wires[each] = connect(self.address, each)
+        self._producing = user
 
     def send(self, connection: str, api: str, version: int, values: dict[str, Any]) -> None:
         """Send a request that may wait, on a connection of its own."""
