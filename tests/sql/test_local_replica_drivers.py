@@ -27,6 +27,7 @@ from tests.waiting import until
 import quorate.sql
 from quorate.client.portal import Portal
 from quorate.drivers.dbapi import links
+from quorate.engines.cluster import direct_line
 from quorate.sql import read_scope
 from quorate.sql.asgi import ReadScopeMiddleware
 from quorate.sql.client.router import ClusterRouter
@@ -120,6 +121,8 @@ def test_on_the_direct_line_a_scope_sees_its_own_write_and_those_before_it(
         return answered[-1]
 
     monkeypatch.setattr(ClusterRouter, "ask_log_directly", asking)
+    # A node that is slow to answer the hello counts as far away, and gets no line.
+    monkeypatch.setattr(direct_line, "WAIT_SECONDS", TIMEOUT)
     with connect(url) as connection, quorate.Client(store, timeout=TIMEOUT) as client:
         database = client.database(url.rpartition("/")[2], local_replica=True)
         reader, value = connection if kind == "driver" else database, 0

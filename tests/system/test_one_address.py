@@ -14,10 +14,11 @@ from typing import Any
 
 import pytest
 import trustme
-from tests.waiting import until
+from tests.waiting import PATIENCE_SECONDS, until
 
 import quorate
 from quorate.cli.operate import doctor, status
+from quorate.engines.cluster import direct_line
 from quorate.engines.cluster.probe import probe
 from quorate.local_cluster import LocalCluster
 from quorate.platforms import loops
@@ -119,6 +120,8 @@ def test_the_blocking_client_has_a_direct_line_only_without_a_hop(
 ) -> None:
     url = remote.url(of_leader=of_leader)
     hide_members(monkeypatch)
+    # A node that is slow to answer the hello counts as far away, and gets no line either.
+    monkeypatch.setattr(direct_line, "WAIT_SECONDS", PATIENCE_SECONDS)
     with quorate.Client(url, tls=remote.tls, timeout=60) as client:
         for number in range(50):
             client.kv.put("count", str(number))
