@@ -19,6 +19,7 @@ from typing import Any
 
 import pytest
 from tests.client.test_interruptions import new_name
+from tests.joining import all_joined
 from tests.seeds import rest_in_soak, seeds_of_run
 from tests.sql.test_like_sqlite3_module import User
 from tests.waiting import PATIENCE_SECONDS, until
@@ -40,7 +41,7 @@ def started_cluster(directory: Path, size: int) -> Iterator[LocalCluster]:
     started = LocalCluster(directory, size, 0)
     started.start()
     try:
-        asyncio.run(started.ready())
+        asyncio.run(all_joined(started))
         yield started
     finally:
         for node in started.nodes:

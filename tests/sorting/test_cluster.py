@@ -17,6 +17,7 @@ import msgspec
 import pytest
 import trustme
 from tests.engines.certificates import certificate
+from tests.joining import all_joined
 from tests.system import ordinary_user, small_disks
 from tests.waiting import until
 
@@ -69,7 +70,7 @@ def unprivileged() -> Iterator[LocalCluster]:
 def running(cluster: LocalCluster) -> Iterator[LocalCluster]:
     cluster.start()
     try:
-        asyncio.run(cluster.ready())
+        asyncio.run(all_joined(cluster))
         yield cluster
     finally:
         cluster.stop()

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.joining import all_joined
 from tests.system.workloads import command, load, new_seats, replace_members
 
 import quorate
@@ -114,7 +115,7 @@ def test_a_node_whose_log_was_compacted_away_comes_back(tmp_path: Path) -> None:
         node.start("--snapshot-entries", "50")
 
     async def body() -> None:
-        leader = await cluster.ready()
+        leader = await all_joined(cluster)
         away = next(node for node in cluster.nodes if node is not leader)
         away.kill()
         async with quorate.AsyncClient(cluster.url) as client:

@@ -9,6 +9,7 @@ from uuid import uuid4
 
 import pytest
 from sqlalchemy import create_engine
+from tests.joining import all_joined
 from tests.recipes.conftest import ENGINES
 from tests.shared_servers import SharedServers
 from tests.transactions.databases.servers import (
@@ -93,7 +94,7 @@ def own_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]
 def _running(cluster: LocalCluster) -> Iterator[LocalCluster]:
     cluster.start()
     try:
-        asyncio.run(cluster.ready())
+        asyncio.run(all_joined(cluster))
         yield cluster
     finally:
         for node in cluster.nodes:

@@ -11,6 +11,7 @@ from typing import Any
 
 import grpc
 import pytest
+from tests.joining import all_joined
 
 from quorate.codecs.etcd.messages import MESSAGES
 from quorate.local_cluster import LocalCluster
@@ -47,7 +48,7 @@ def three(tmp_path: Path) -> Iterator[LocalCluster]:
     ],
 )
 def test_a_member_alone_reads_what_it_knows(three: LocalCluster, accounts: int) -> None:
-    leader = asyncio.run(three.ready())
+    leader = asyncio.run(all_joined(three))
     alone = next(node for node in three.nodes if node is not leader)
     ask = GrpcCaller(alone.etcd).ask
     ask("KV/Put", key=b"k", value=b"v")

@@ -11,6 +11,7 @@ import os
 from contextlib import contextmanager
 
 from tests.engines.kafka_servers import KafkaServers
+from tests.joining import all_joined
 
 from quorate.local_cluster import LocalCluster
 
@@ -31,7 +32,7 @@ class Nodes:
         self._cluster.nodes[server].kill()
 
     async def ready(self):
-        await self._cluster.ready()
+        await all_joined(self._cluster)
 
 
 class Brokers:
