@@ -43,7 +43,7 @@ NAMES = ("lost", "rotten")
 
 
 def chunks_of(client: quorate.AsyncClient) -> MemoryChunks:
-    router = client._chunks
+    router = client.files.access.router
     assert isinstance(router, LocalRouter)
     assert router._node is not None
     store = router._node.service.store

@@ -19,7 +19,7 @@ from datetime import timedelta
 from functools import partial
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast, overload
 
 from quorate.client import lazy
 from quorate.client.engine_table import (
@@ -85,6 +85,8 @@ if TYPE_CHECKING:  # a program loads an engine, maps, databases or files when it
 
 DEFAULT_URL: Final = "quorate://127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
 """The nodes of `quorate dev`, so that any one of them may be down."""
+
+_Part = TypeVar("_Part")
 
 logger: logging.Logger = logging.getLogger("quorate.client")
 
@@ -172,13 +174,13 @@ class AsyncClient:
         self._databases: SqlRouter | None = None
         self._replicas: dict[str, LocalReplica] = {}
         self._observations = Observations() if simulated else OF_PROCESS
-        self._chunks: ChunkRouter | None = None
         self._files: lazy.Files | None = None
         self._transactions: lazy.Transactions | None = None
         self._tasks: lazy.Tasks | None = None
         self._streams: lazy.Streams | None = None
         self._own_broker: Broker | None = None
         self._znodes: lazy.Znodes | None = None
+        self._parts: dict[str, Any] = {}
         self.kv: AsyncKV = AsyncKV(self._store, timeout)
 
     @property
@@ -555,7 +557,7 @@ class AsyncClient:
         if self._transactions is None:
             from quorate.transactions import Transactions
 
-            self._transactions = Transactions(
+            made = Transactions(
                 self._context,
                 self._randomness,
                 lambda: self.files,
@@ -564,6 +566,7 @@ class AsyncClient:
                 lambda: self.streams,
                 lambda *call: self.tasks.stage(*call),  # noqa: PLW0108  tasks are loaded late
             )
+            self._transactions = self._keep_first("transactions", made)
         return self._transactions
 
     @property
@@ -573,27 +576,28 @@ class AsyncClient:
         if self._tasks is None:
             from quorate.tasks import Tasks
 
-            self._tasks = Tasks(self._context, self._randomness)
+            self._tasks = self._keep_first("tasks", Tasks(self._context, self._randomness))
         return self._tasks
 
     @property
     def files(self) -> lazy.Files:
         """The file API. Raises `UnsupportedByEngine` if there are no nodes and no `files=`."""
-        if self._files is None and self._objects is not None:
+        if self._files is None:
             self._check_open()
+            self._files = self._keep_first("files", self._open_files())
+        return self._files
+
+    def _open_files(self) -> lazy.Files:
+        if self._objects is not None:
             from quorate.files.objects.files import ObjectFiles
 
             place = open_objects(self._objects, self._timeout)
             parts = self._context, place, self._addresses, self._ports, self._timeout
-            self._files = ObjectFiles(*parts, collects=self._objects.collects)
-            self._chunks = self._files.access.router
-        if self._files is None:
-            self._check_open()
-            self._chunks = self._chunk_router()
-            from quorate.files.client.files import Files
+            return ObjectFiles(*parts, collects=self._objects.collects)
+        router = self._chunk_router()
+        from quorate.files.client.files import Files
 
-            self._files = Files(self._store, self._chunks, self._keeper, self._ports, self._scope)
-        return self._files
+        return Files(self._store, router, self._keeper, self._ports, self._scope)
 
     @property
     def znodes(self) -> lazy.Znodes:
@@ -607,7 +611,8 @@ class AsyncClient:
             from quorate.tree.client.router import TreeRouter
             from quorate.tree.client.znodes import Znodes
 
-            self._znodes = Znodes(self._router_to_nodes("znodes", TreeRouter))
+            made = Znodes(self._router_to_nodes("znodes", TreeRouter))
+            self._znodes = self._keep_first("znodes", made)
         return self._znodes
 
     def backups(
@@ -731,6 +736,16 @@ class AsyncClient:
         router: Router = self._router_to_nodes("maps", NodeRouter)
         return router
 
+    def _keep_first(self, name: str, made: _Part) -> _Part:
+        """Return the part that was made first under this name.
+
+        The blocking client reads properties in its callers' threads, so several may make a part at
+        once. The others are dropped before they open anything. With a lock instead, a signal
+        handler that calls the client could wait for the thread that it has interrupted.
+        """
+        first: _Part = self._parts.setdefault(name, made)
+        return first
+
     def _check_open(self) -> None:
         """Raise Unavailable after `close`: nobody would close what is opened now."""
         self._process.check()
@@ -766,8 +781,8 @@ class AsyncClient:
             await cast("ObjectFiles", self._files).stop_collecting()
         await self._keeper.close(for_good=True)
         await self._scope.close()
-        if self._chunks is not None:
-            await self._chunks.close()
+        if self._files is not None:
+            await self._files.access.router.close()
         await self._store.close()
 
     async def _close_databases(self) -> None:

@@ -162,6 +162,8 @@ class DistributedTransaction:
         self._tasks: dict[str, TaskWrites] = {}
         self._keys: set[bytes] = set()
         self._files: lazy.FileTransaction | None = None
+        self._opened_files: list[lazy.FileTransaction] = []
+        """Several threads may open one at the same time. They all use the first."""
         self._counters: dict[Counter, int] = {}
         self._outbox = Outbox(context.store, self._ledger, context.messages.topics.producers)
         self._consumed = Consumed()
@@ -550,8 +552,10 @@ class DistributedTransaction:
         """
         self._check_open()
         if self._files is None:
-            self._files = self._context.files().open_transaction()
-            self._files._on_change = partial(self._tie_whole, "tx.files")  # noqa: SLF001  programs never need it
+            opened = self._context.files().open_transaction()
+            opened._on_change = partial(self._tie_whole, "tx.files")  # noqa: SLF001  programs never need it
+            self._opened_files.append(opened)
+            self._files = self._opened_files[0]
         return self._files
 
     def add(self, counter: Counter, amount: int = 1) -> None:
