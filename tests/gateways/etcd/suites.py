@@ -87,8 +87,14 @@ from hypothesis import HealthCheck, settings
 
 settings.register_profile("lenient", suppress_health_check=list(HealthCheck), deadline=None)
 settings.load_profile("lenient")
+
+
+def pytest_collection_modifyitems(items):
+    items.sort(key=lambda item: "compact" not in item.name)
 """
-"""What python-etcd3's suite was written for: Hypothesis as it was before it knew fixtures."""
+"""What python-etcd3's suite was written for: Hypothesis as it was before it knew fixtures, and a
+server that still has its first revisions. Ours compacts them after five minutes, and a slow machine
+needs longer than that for the suite. So the two tests that compact them run first."""
 
 
 def fetch(suite: Suite, home: Path) -> Path:
