@@ -8,12 +8,12 @@
     <dependency>
       <groupId>org.apache.dubbo</groupId>
       <artifactId>dubbo</artifactId>
-      <version>3.3.5</version>
+      <version>3.3.8</version>
     </dependency>
     <dependency>
       <groupId>org.apache.curator</groupId>
       <artifactId>curator-x-discovery</artifactId>
-      <version>5.8.0</version>
+      <version>5.9.0</version>
     </dependency>
   </dependencies>
 </project>

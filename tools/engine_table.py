@@ -55,7 +55,7 @@ WITH_OBJECTS: Final = [label for label in PARTS if label.startswith(("files [", 
 PLACES: Final = {
     "the store's nodes": ("", ""),
     "`s3://`": ("s3://bucket", "MinIO 2025-01-20"),
-    "`hdfs://`": ("hdfs://127.0.0.1", "Hadoop 3.4.1"),
+    "`hdfs://`": ("hdfs://127.0.0.1", "Hadoop 3.5.0"),
     "`file:PATH`": ("file:/shared", "a local disk; GlusterFS 10.3"),
 }
 """An example of each, and the versions that `tests/files/objects/test_contract.py` runs on."""
@@ -76,7 +76,7 @@ FEATURES: Final = {
 }
 MAP_ENGINES: Final = {
     "the store's nodes": ("", ""),
-    "`cassandra://`": ("cassandra://127.0.0.1/any", "5.0.6"),
+    "`cassandra://`": ("cassandra://127.0.0.1/any", "5.0.9"),
     "`mongodb://`": ("mongodb://127.0.0.1/any", "8.0.23, as a replica set and sharded"),
 }
 """An example of each, and the versions that `tests/dht/engines/test_contract.py` runs on."""
@@ -94,7 +94,7 @@ MAP_FEATURES: Final = {
 }
 BROKERS: Final = {
     "the store's nodes": ("", ""),
-    "[`kafka://`](own-kafka.md)": ("kafka://127.0.0.1", "4.3.1, also with TLS and SCRAM"),
+    "[`kafka://`](own-kafka.md)": ("kafka://127.0.0.1", "4.4.0, also with TLS and SCRAM"),
 }
 """An example of each, and the versions that `tests/streams/engines/test_contract.py` runs on."""
 TOPIC_FEATURES: Final = {

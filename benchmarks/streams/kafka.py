@@ -47,7 +47,7 @@ METRICS: Final = [
 ]
 METHOD: Final = (
     "Three servers on one disk, one partition, and confluent-kafka with idempotence and `acks=all` "
-    "on both sides. Quorate answers when two copies are synced. Kafka 4.3.1 has two in-sync "
+    "on both sides. Quorate answers when two copies are synced. Kafka 4.4.0 has two in-sync "
     "replicas and its default heap of 1 GiB. As shipped it syncs nothing before it answers; "
     "synced, it has `flush.messages=1`. Each system runs alone. Memory is resident memory after a "
     "round. A leader is killed once, at the end."
