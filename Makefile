@@ -1,13 +1,14 @@
 # Two commands do everything: `make dev` (a live cluster) and `make test`.
 # CONTRIBUTING.md explains `make check`, `make proof` and `make explore`.
 
-PYTHON ?= python3
+# Some libraries of the tests have no build for a later Python than that of .python-version.
+PYTHON ?= $(or $(shell command -v python$$(cat .python-version)),python3)
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 
 MINUTES ?= 10
-OLDEST := 3.11
+OLDEST := 3.14
 NEWEST := 3.15
 
 PIP := -m pip --disable-pip-version-check
@@ -28,7 +29,7 @@ dev: $(STAMP)
 
 # A stock Debian has no ensurepip, and other Pythons have no pip. Either will do.
 $(VENV)/bin/pip3:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' \
 	|| { echo "Quorate needs Python $(OLDEST) or later. Name one: make PYTHON=python3.14"; exit 2; }
 	$(PYTHON) -m venv --without-pip $(VENV)
 	@$(PYTHON) $(PIP) --python $(BIN)/python --version >/dev/null 2>&1 \
@@ -149,7 +150,7 @@ $(VENV)/django $(VENV)/universal_pathlib $(VENV)/kazoo: $(VENV)/.tested
 
 # libSQL's client for JavaScript, an ORM on it, and a client of Kafka.
 $(VENV)/node_modules: $(VENV)/.tested
-	npm install --silent --ignore-scripts --prefix $(VENV) @libsql/client@0.17.4 drizzle-orm@0.45.4 \
+	npm install --silent --ignore-scripts --prefix $(VENV) @libsql/client@0.18.0 drizzle-orm@0.45.4 \
 	kafkajs@2.2.4
 	touch $@
 
@@ -243,12 +244,6 @@ constraints: clean
 	$(MAKE) $(VENV)/.tested
 	$(BIN)/python $(PIP) $(INSTALL) --group bench --group systems --group fuzz
 	$(BIN)/python $(PIP) freeze --exclude-editable --exclude pip > tools/constraints.txt
-	@# No release of numpy has wheels for both the oldest Python and the newest.
-	sed -i.old '/^numpy==/s/$$/; python_version < "3.15"/' tools/constraints.txt
-	rm tools/constraints.txt.old
-	$(MAKE) .venv-python3.15/.installed
-	.venv-python3.15/bin/python $(PIP) freeze | grep ^numpy== \
-	| sed 's/$$/; python_version >= "3.15"/' >> tools/constraints.txt
 
 clean:
 	rm -rf $(VENV) .quorate .coverage dist build

@@ -97,8 +97,6 @@ class Interruption:
         elif event == "return" and code.co_name == "__init__" and _makes_another(frame):
             assert frame.f_back is not None
             self._point(frame.f_back, "after a constructor in")
-        elif event == "return" and _was_called_with_stars(frame):
-            self._point(frame.f_back, "after a call with * in")
 
     def _trace(self, frame: FrameType, *_: object) -> Any:
         last = frame.f_lasti
@@ -121,15 +119,6 @@ class Interruption:
         if not has_ended:
             lock.acquire()
         self._point(sys._getframe(1), "after the wait of")
-
-
-def _was_called_with_stars(frame: FrameType) -> bool:
-    """Before Python 3.13, such a call goes through C code, also that of a Python function."""
-    caller, code = frame.f_back, frame.f_code
-    returns = dis.opname[code.co_code[frame.f_lasti]].startswith("RETURN_")
-    if sys.version_info >= (3, 13) or caller is None or not returns:
-        return False
-    return dis.opname[caller.f_code.co_code[caller.f_lasti]] == "CALL_FUNCTION_EX"
 
 
 def _makes_another(frame: FrameType) -> bool:

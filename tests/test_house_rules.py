@@ -16,9 +16,8 @@ import quorate
 
 SOURCE = Path(quorate.__file__).parent
 FUNCTION_LINES_MAX = 70
-# TaskGroup and wait act in the order of memory addresses, which no seed can repeat. wait_for of
-# CPython 3.11 loses a cancellation that arrives together with the answer.
-FAULTY_IN_ASYNCIO = ("TaskGroup", "wait", "wait_for")
+# TaskGroup and wait act in the order of memory addresses, which no seed can repeat.
+FAULTY_IN_ASYNCIO = ("TaskGroup", "wait")
 
 
 def nodes_in_modules(containing: str = "") -> Iterator[tuple[str, ast.AST]]:

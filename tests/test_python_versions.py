@@ -92,8 +92,7 @@ def shop(monkeypatch: pytest.MonkeyPatch) -> Any:
     """A module with annotations that name later classes, and what only type checkers import."""
     module = ModuleType("lazy_shop")
     monkeypatch.setitem(sys.modules, module.__name__, module)
-    first = "" if sys.version_info >= (3, 14) else "from __future__ import annotations"
-    exec(compile(first + SHOP, module.__name__, "exec", dont_inherit=True), vars(module))
+    exec(compile(SHOP, module.__name__, "exec", dont_inherit=True), vars(module))
     return module
 
 

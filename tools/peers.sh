@@ -4,6 +4,7 @@
 # mounted directories, of the console, of alerts, of packaging and of Windows need.
 set -eu
 umask 022
+python=$(cat "$(dirname "$0")/../.python-version")
 missing=
 command -v ip >/dev/null 2>&1 || missing="$missing iproute2"
 command -v zookeeper-server >/dev/null 2>&1 || [ -d /usr/share/zookeeper ] || missing="$missing zookeeper"
@@ -24,7 +25,6 @@ for program in fio git kcat pgloader rsync rclone strace; do
 done
 # A release has compiled modules.
 command -v gcc >/dev/null 2>&1 || missing="$missing gcc"
-[ -x /usr/bin/python3-config ] || missing="$missing python3-dev"
 command -v java >/dev/null 2>&1 || missing="$missing default-jre-headless"
 # Clients of the gateway for ZooKeeper. The test of Curator is a program in Java.
 command -v javac >/dev/null 2>&1 || missing="$missing default-jdk-headless"
@@ -39,16 +39,15 @@ for shell in zsh fish; do
     command -v "$shell" >/dev/null 2>&1 || missing="$missing $shell"
 done
 
-# Downloads from a release of Debian into $work, and leaves this machine's lists of packages alone.
+# Downloads a package of a release of Debian into $work, and leaves this machine's lists alone.
 download() {
     mkdir -p "$work/lists/partial"
     keys=/usr/share/keyrings/debian-archive-keyring.gpg
-    echo "$1 [signed-by=$keys] http://deb.debian.org/debian $2 main" > "$work/sources"
-    command=$3
+    echo "deb [signed-by=$keys] http://deb.debian.org/debian $1 main" > "$work/sources"
+    package=$2
     set -- -qq -o Dir::Etc::SourceList="$work/sources" -o Dir::Etc::SourceParts=/dev/null \
         -o Dir::State::Lists="$work/lists" -o APT::Sandbox::User=root
-    # shellcheck disable=SC2086  the words of a command
-    (cd "$work" && apt-get "$@" update && apt-get "$@" $command)
+    (cd "$work" && apt-get "$@" update && apt-get "$@" download "$package")
 }
 
 # The oldest etcd that is supported, and a current one: programs of other releases of Debian, which
@@ -59,7 +58,7 @@ take_etcd() {
     [ ! -x "$place/usr/bin/etcd" ] || return 0
     work=$(mktemp -d)
     mkdir -p "$place"
-    download deb "$release" "download etcd-server" &&
+    download "$release" etcd-server &&
         dpkg-deb --extract "$work"/etcd-server_*.deb "$place" ||
         echo "no etcd of Debian's $release: its tests will be skipped" >&2
     rm -r "$work"
@@ -67,18 +66,16 @@ take_etcd() {
 take_etcd bookworm
 take_etcd forky
 
-# CPython's tests of sqlite3, which run on our driver. Debian has them only in its Python's source.
+# CPython's tests of sqlite3, which run on our driver. Most builds of Python leave them out.
 take_sqlite3_tests() {
-    python=$(basename "$(readlink -f /usr/bin/python3)")
-    place=/usr/local/lib/cpython-tests/$python
+    place=/usr/local/lib/cpython-tests/python$python
     [ ! -d "$place/test_sqlite3" ] || return 0
     work=$(mktemp -d)
     mkdir -p "$place"
-    release=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
-    download deb-src "$release" "source --download-only --only-source $python" &&
-        tar --extract --no-same-owner --file "$work"/*.orig.tar.?z --directory "$place" \
-            --strip-components 3 --wildcards '*/Lib/test/test_sqlite3' ||
-        echo "no source of $python: its tests of sqlite3 will be skipped" >&2
+    download forky "libpython$python-testsuite" &&
+        dpkg-deb --extract "$work"/libpython*.deb "$work/files" &&
+        mv "$work/files/usr/lib/python$python/test/test_sqlite3" "$place" ||
+        echo "no tests of Python $python: those of sqlite3 will be skipped" >&2
     rm -r "$work"
 }
 take_sqlite3_tests
@@ -111,18 +108,18 @@ take_conda mc minio-client
 take_conda aws awscli
 # An engine for maps.
 take_conda mongod mongodb=8.0 /usr/local/lib/mongodb/8
-# The other versions of Python that are supported, where every user can run them.
-[ -x /usr/bin/python3.11 ] || take_conda python3.11 python=3.11 /usr/local/lib/pythons/3.11
-for version in 3.12 3.13 3.14 3.15; do
-    take_conda "python$version" "python=$version" "/usr/local/lib/pythons/$version"
+# The versions of Python that are supported, where every user can run them.
+for version in 3.14 3.15; do
+    (PATH=/usr/local/bin:/usr/bin && command -v "python$version" >/dev/null) ||
+        take_conda "python$version" "python=$version" "/usr/local/lib/pythons/$version"
 done
 
-# Python for Windows, which runs under Wine. tools/windows_wheels.py names the same version.
+# Python for Windows, which runs under Wine.
 take_windows_python() {
     place=/usr/local/lib/windows-python
     [ ! -e "$place/python.exe" ] || return 0
     CONDA_OVERRIDE_WIN=10 micromamba create --yes --quiet --prefix "$place" --platform win-64 \
-        --override-channels --channel conda-forge python=3.12 ||
+        --override-channels --channel conda-forge "python=$python" ||
         echo "no Python for Windows: its tests will be skipped" >&2
 }
 take_windows_python
@@ -133,7 +130,7 @@ build_go_clients() {
     go=$(command -v go || true)
     source=$(dirname "$0")/../tests/gateways/$1/programs/go
     if [ -z "$go" ] || ! (cd "$source" && "$go" list -m) >/dev/null 2>&1; then
-        take_conda go go-nocgo=1.26
+        take_conda go go-nocgo=1.27
         go=/usr/local/lib/go/bin/go
     fi
     CGO_ENABLED=0 "$go" build -C "$source" -buildvcs=false -o "/usr/local/lib/$1-go/" ./... ||

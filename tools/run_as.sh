@@ -26,9 +26,15 @@ fi
 who=$1
 shift
 
+# Not from root's PATH, which may lead into a home that the user can't enter.
+version=$(cat .python-version)
+python=$(PATH=/usr/local/bin:/usr/bin:/usr/local/lib/pythons/$version/bin command -v "python$version") || {
+    echo "$0 needs a Python $version that every user can run. tools/peers.sh installs one." >&2
+    exit 2
+}
+
 install_missing() {
     local missing=()
-    /usr/bin/python3 -c 'import pip, ensurepip' 2>/dev/null || missing+=(python3-pip python3-venv)
     for program in git make rsync; do
         command -v "$program" >/dev/null || missing+=("$program")
     done
@@ -58,7 +64,7 @@ install --directory --owner="$account" --group="$account" --mode=755 "$home"
 update_copy
 
 # A login's environment, and what pip and npm need to reach their registries.
-environment=(LANG=C.UTF-8 PYTHON=/usr/bin/python3)
+environment=(LANG=C.UTF-8 "PYTHON=$python")
 for name in $(compgen -e); do
     case $name in
     PIP_CACHE_DIR) ;;

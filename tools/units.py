@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 ROOT: Final = Path(__file__).parents[1]
-PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
+PYTHONS: Final = ("3.14", "3.15")
 """The versions that are supported, the oldest first."""
 PEERS_PYTHONS: Final = Path("/usr/local/lib/pythons")
 """Where `tools/peers.sh` installs them."""

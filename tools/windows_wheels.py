@@ -17,8 +17,7 @@ from typing import Final
 from packaging.requirements import Requirement
 
 ROOT: Final = Path(__file__).parents[1]
-PYTHON: Final = "3.12"
-"""That of tools/peers.sh."""
+PYTHON: Final = (ROOT / ".python-version").read_text(encoding="utf-8").strip()
 MARKERS: Final = {"sys_platform": "win32", "platform_machine": "AMD64", "python_version": PYTHON}
 EXTRAS: Final = ("postgresql", "transactions", "django", "fsspec")
 FOR_TESTS: Final = ("pytest", "pytest-timeout", "colorama")

@@ -4,7 +4,7 @@
 #
 # docker-compose.yaml, beside this file, starts three nodes.
 
-ARG PYTHON=3.13
+ARG PYTHON=3.14
 
 # The full image has a C compiler, which makes machine code of the busiest modules.
 FROM python:${PYTHON} AS build

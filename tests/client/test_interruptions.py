@@ -16,7 +16,7 @@ import uuid
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, suppress
-from functools import cached_property, partial  # noqa: TID251  it does not fork
+from functools import cached_property, partial
 from itertools import count, islice, takewhile
 from typing import Any, Final
 

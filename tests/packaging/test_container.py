@@ -90,7 +90,7 @@ def image(tmp_path: Path) -> Iterator[Path]:
         subprocess.run(["mount", "--bind", "/dev", str(root / "dev")], check=True)
         subprocess.run(["mount", "-t", "proc", "proc", str(root / "proc")], check=True)
         (root / "usr/local/bin/python").unlink(missing_ok=True)
-        (root / "usr/local/bin/python").symlink_to("/usr/bin/python3")
+        (root / "usr/local/bin/python").symlink_to(Path(sys.executable).resolve())
         yield root
         unmount(root / "proc")
         unmount(root / "dev")

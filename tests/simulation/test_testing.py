@@ -194,14 +194,12 @@ def test_the_error_of_a_task_may_be_handled_later() -> None:
     assert briefly(handles)
 
 
-def test_a_task_takes_the_options_of_this_python() -> None:
-    options = {"eager_start": True} if sys.version_info >= (3, 14) else {"name": "first"}
-
+def test_a_task_may_start_eagerly() -> None:
     async def starts(client: quorate.AsyncClient) -> None:
         async def put() -> None:
             await client.kv.put("a", "1")
 
-        await asyncio.create_task(put(), **options)
+        await asyncio.create_task(put(), eager_start=True)
 
     assert briefly(starts)
 

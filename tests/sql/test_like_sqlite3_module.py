@@ -7,7 +7,6 @@ import enum
 import random
 import re
 import sqlite3
-import sys
 from collections import OrderedDict, UserList, defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -108,8 +107,8 @@ class User:
         named = dict(zip(names, values, strict=True))
         sequences = (values, tuple(values), deque(values), UserList(values)) * 4
         dicts = (named, {**named, "unused": BAD}, OrderedDict(named), defaultdict(int)) * 2
-        if sys.version_info >= (3, 12) and re.search(r"[:@$][^\W\d]", text):
-            # For names, sqlite3 warns of a sequence, and from 3.14 on refuses it. We accept it.
+        if re.search(r"[:@$][^\W\d]", text):
+            # For names, sqlite3 refuses a sequence. We accept it.
             return self.draw((*dicts, {}, None, frozenset(), 1))
         return self.draw((*sequences, *dicts, [*values, 1], {}, "x", None, frozenset(), 1))
 

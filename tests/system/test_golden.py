@@ -32,7 +32,6 @@ pytestmark = [
 
 def unpack(golden: Path, directory: Path) -> Path:
     with tarfile.open(golden / "data.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4 on
         archive.extractall(directory)
     return directory / "data"
 

@@ -16,11 +16,11 @@ A call goes straight to the loop in these cases:
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from quorate.client.portal import Portal
 from quorate.errors import InvalidRequest, OutcomeUnknown
-from quorate.runtime.interpreter.caching import cached_property
 
 if TYPE_CHECKING:
     from quorate.engines.cluster.direct_call import DirectCall

@@ -105,6 +105,5 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     module = _MODULES[name]
     found = getattr(module.load(), name)
-    # A recursive alias is a text. From Python 3.14 on, its own name would be looked up in the
-    # module that uses it.
+    # A recursive alias is a text. Its own name would be looked up in the module that uses it.
     return ForwardRef(found.replace(name, "object")) if isinstance(found, str) else found

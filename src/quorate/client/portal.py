@@ -92,7 +92,6 @@ class LoopThread:
     def __init__(self, kept: list[LoopThread] | None = None) -> None:
         self.process: int = os.getpid()
         self.has_ended: bool = False
-        """Before Python 3.13, an interrupted `is_alive` marks a running thread as ended."""
         self._is_wanted = True
         self._is_serving = False
         self._failure: Exception | None = None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,9 +16,7 @@ from quorate.platforms.files import opened
 ADDRESS_BYTES_MAX: Final = 103
 """What `sun_path` holds on macOS. Linux has room for four more."""
 MODE: Final = 0o600
-KEEP_SOCKET: Final[dict[str, Any]] = (
-    {"cleanup_socket": False} if sys.version_info >= (3, 13) else {}
-)
+KEEP_SOCKET: Final[dict[str, Any]] = {"cleanup_socket": False}
 """Arguments for asyncio's servers. They would delete a socket by an address that is gone."""
 
 _bound: Final[dict[Path, set[str]]] = {}

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
 from types import FrameType
 from typing import Any, ClassVar, Final
 from weakref import WeakValueDictionary
 
-from quorate.recipes.callers import awaiting_frames, waited_for
+from quorate.recipes.callers import awaiting_frames
 from quorate.recipes.held_lock import HeldLock
 
 POLL_SECONDS: Final = 0.05
@@ -52,16 +51,7 @@ class BodyCanceller:
         if task is not self._task:
             self._task, self._cancellations_before = task, 0
         self.is_armed = False
-        inner = next(waited_for(task), None) if sys.version_info < (3, 12) else None
         self._has_cancelled = task.cancel()
-        if inner is not None:
-            task.get_loop().call_soon(self._cancel_again_if_dropped, inner)
-
-    def _cancel_again_if_dropped(self, inner: asyncio.Future[Any]) -> None:
-        """On Python 3.11, `wait_for` returns a result that is ready, and drops the cancellation."""
-        if inner.done() and not inner.cancelled() and self._on_end in self._held.listeners:
-            self._task.uncancel()
-            self.cancel(self._task)
 
     def _on_end(self) -> None:
         if self.is_armed and self._held.lost:

@@ -17,12 +17,12 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextvars import ContextVar
+from inspect import markcoroutinefunction
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 from typing import Any, Final, TypeAlias, TypeVar
 from weakref import ReferenceType, ref
 
 from quorate.runtime.concurrency.tasks import current_owner, in_the_name_of
-from quorate.runtime.interpreter.signatures import marked_as_async
 
 Caller: TypeAlias = ReferenceType[Any]
 """The reference is weak, since a task keeps its result, which may be the hold."""
@@ -130,7 +130,7 @@ def _knowing_its_caller(method: Callable[..., Awaitable[Any]]) -> Callable[..., 
     def call(*arguments: Any, **named: Any) -> Any:
         return run(current_owner(), functools.partial(method, *arguments, **named))
 
-    return marked_as_async(call)
+    return markcoroutinefunction(call)
 
 
 def awaiting_frames(task: asyncio.Task[Any]) -> Iterator[FrameType]:

@@ -127,9 +127,6 @@ class HoldState(enum.Enum):
     RELEASED_AFTER_LOSS = "released after its loss"
 
 
-# On Python 3.11, getting a member from its enum takes as long as a call.
-_HELD: Final = HoldState.HELD
-_RELEASED: Final = HoldState.RELEASED
 _OVER: Final = (HoldState.RELEASED, HoldState.RELEASED_AFTER_LOSS)
 
 
@@ -151,7 +148,7 @@ class Hold:
         self.on_end: Callable[[], None] | None = None
         """One more listener."""
         self._key = key
-        self._state = _HELD
+        self._state = HoldState.HELD
         self._over: asyncio.Event | None = None
         lease.holds[key] = self
 
@@ -178,7 +175,7 @@ class Hold:
     def lost(self) -> bool:
         """Whether it may have been lost. After a release, whether that was so before it."""
         state = self._state
-        return not self.lease.proven if state is _HELD else state is not _RELEASED
+        return not self.lease.proven if state is HoldState.HELD else state is not HoldState.RELEASED
 
     @property
     def released(self) -> bool:
@@ -207,7 +204,7 @@ class Hold:
 
     def release(self) -> None:
         """Note that the client gives it back."""
-        self._state = HoldState.RELEASED_AFTER_LOSS if self.lost else _RELEASED
+        self._state = HoldState.RELEASED_AFTER_LOSS if self.lost else HoldState.RELEASED
         self.abandoned = None
         if self.lease.holds.get(self._key) is self:
             del self.lease.holds[self._key]

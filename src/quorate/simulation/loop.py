@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context, copy_context
 from random import Random
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeAlias, TypeVar
 
 from quorate.simulation.disk import PowerLost
 from quorate.simulation.scheduler import MICROSECOND, SECOND, Scheduler
@@ -247,19 +247,18 @@ class ProcessLoop(asyncio.AbstractEventLoop):
 
     def create_task(
         self,
-        coro: Generator[Any, None, Result] | Coroutine[Any, Any, Result],
+        coro: Coroutine[Any, Any, Result],
         *,
         name: str | None = None,
         context: Context | None = None,
         **options: Any,
     ) -> asyncio.Task[Result]:
-        """Start a task. `options` are those of newer Pythons, such as `eager_start`."""
+        """Start a task. `options` are those of `asyncio.Task`, such as `eager_start`."""
         if not self.alive:
             coro.close()
             raise RuntimeError("the process is dead")
         self._coroutines.append(coro)
-        coroutine = cast("Coroutine[Any, Any, Result]", coro)  # only Python 3.11 takes generators
-        task = asyncio.Task(coroutine, loop=self, name=name, context=context, **options)
+        task = asyncio.Task(coro, loop=self, name=name, context=context, **options)
         if self.on_task is not None:
             self.on_task(task)
         return task

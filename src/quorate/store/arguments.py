@@ -94,7 +94,7 @@ def _checked(
             raise
         return function(*arguments, **named)
 
-    return signatures.marked_as_async(call) if waits else call
+    return inspect.markcoroutinefunction(call) if waits else call
 
 
 async def _refuse(error: InvalidRequest) -> None:

@@ -11,13 +11,11 @@ import ast
 import inspect
 import linecache
 import sys
-import threading
 from functools import lru_cache
 from types import FrameType
 from typing import Final
 
 from quorate.errors import InvalidRequest
-from quorate.platforms.forks import free_in_child
 
 GENERATORS: Final = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 ENTERING: Final = frozenset({"__enter__", "__aenter__", "enter_async_context"})
@@ -25,9 +23,6 @@ ENDS_AFTER_RESPONSE_SINCE: Final = (0, 118)
 REMEDY: Final = (
     'open it in the endpoint, or in an async dependency with Depends(..., scope="function")'
 )
-
-_parsing: Final = threading.Lock()
-free_in_child(_parsing)
 
 
 def check_not_in_dependency() -> None:
@@ -68,8 +63,7 @@ def _check_scope(dependant: object) -> None:
 def _yields_inside_with(path: str, line: int) -> bool:
     """Return whether the `with` whose head has this line has a `yield`. False without a source."""
     try:
-        with _parsing:  # Python 3.11 fails if two threads parse at once
-            tree = ast.parse("".join(linecache.getlines(path)))
+        tree = ast.parse("".join(linecache.getlines(path)))
     except SyntaxError:  # the file was changed after its import
         return False
     return any(

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import warnings
 from typing import Any
 from uuid import UUID
 
-with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of Python 3.11
-    from kafka.protocol import admin, consumer, metadata, producer, sasl
+from kafka.protocol import admin, consumer, metadata, producer, sasl
 
 
 def class_of(name: str) -> Any:

@@ -105,7 +105,6 @@ def fetch(suite: Suite, home: Path) -> Path:
     )
     (archive,) = home.glob("*.tar.gz")
     with tarfile.open(archive) as file:
-        file.extraction_filter = getattr(tarfile, "data_filter", None)  # from Python 3.11.4 on
         file.extractall(home)
     _run(sys.executable, "-m", "venv", "--without-pip", str(home / "environment"))
     _run(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any, Final, Protocol, TypeVar, cast
 
 import msgspec
@@ -10,7 +11,6 @@ import msgspec
 from quorate.dht.functions import ValueEncoding, check_finite
 from quorate.dht.shapes import shape_of
 from quorate.errors import InvalidRequest
-from quorate.runtime.interpreter.caching import cached_property
 from quorate.runtime.interpreter.callbacks import refuse_unless_plain
 from quorate.store.models import decode_model, encode_model
 from quorate.store.round_trip import is_preserved

@@ -118,7 +118,7 @@ class DatabaseCreation(creation.DatabaseCreation):
         """Save the database once. Each worker loads it: its memory is not that of this process."""
         del suffix, verbosity, keepdb
         if django.VERSION < (6,) and multiprocessing.get_start_method() == "forkserver":
-            # That is the default from Python 3.14 on. Django's workers would fail without end.
+            # That is Python's default on Linux. Django's workers would fail without end.
             multiprocessing.set_start_method("spawn", force=True)
         settings = self.connection.settings_dict
         if TEMPLATE not in settings:

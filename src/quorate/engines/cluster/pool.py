@@ -19,7 +19,7 @@ import logging
 import math
 from collections.abc import Callable, Sequence
 from copy import copy
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -50,7 +50,6 @@ from quorate.kv.requests import (
     Token,
 )
 from quorate.runtime.concurrency.tasks import TaskScope, resolve
-from quorate.runtime.interpreter.caching import cached_property
 from quorate.runtime.interpreter.process_bound import OwningProcess
 from quorate.runtime.ports import Background, Clock, Ports, Randomness
 from quorate.runtime.transport.dialer import Dialer

@@ -28,7 +28,6 @@ from quorate.gateways.grpc.frames import (
 from quorate.gateways.grpc.limits import LARGEST_WINDOW, SMALLEST_WINDOW
 from quorate.gateways.grpc.messages import PREFIX, PREFIX_BYTES
 from quorate.gateways.grpc.response_headers import ANSWER, NO_TABLE, OK
-from quorate.runtime.transport.write_parts import write_parts
 
 JOIN_LIMIT: Final = 256 * 1024
 """When this much has gathered, it is written at once."""
@@ -318,7 +317,7 @@ class ConnectionWriter:
         if size <= JOIN_LIMIT:
             self._transport.write(b"".join(gathered))
         else:
-            write_parts(self._transport, gathered)
+            self._transport.writelines(gathered)
 
     def stop(self) -> None:
         """Write all gathered frames, and ignore later ones."""

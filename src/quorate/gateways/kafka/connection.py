@@ -19,7 +19,6 @@ from quorate.gateways.kafka.callers import Call, Caller
 from quorate.gateways.kafka.errors import DisconnectError
 from quorate.gateways.kafka.produce import ProducePipeline
 from quorate.gateways.kafka.sasl import MECHANISMS, SaslLogins, Step
-from quorate.runtime.transport.write_parts import write_parts
 
 PRODUCE_BYTES_MAX: Final = 100 * 1024 * 1024
 """Kafka's default. Some clients put all batches that wait for a broker into one request."""
@@ -135,7 +134,7 @@ class Connection:
     def _sender(self, header: RequestHeader) -> Callable[[Writable], None]:
         def send(response: Writable) -> None:
             if not self._writer.is_closing():
-                write_parts(self._writer.transport, encode_response(header, response))
+                self._writer.transport.writelines(encode_response(header, response))
 
         return send
 

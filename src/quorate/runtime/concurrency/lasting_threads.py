@@ -41,7 +41,7 @@ class LastingExecutor(ThreadPoolExecutor):
             try:
                 threading.Thread(target=run, name="quorate-late", daemon=True).start()
             except RuntimeError:
-                run()  # from Python 3.12 on, `atexit` handlers may start no threads
+                run()  # `atexit` handlers may start no threads
         return future
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002  as in the base class

@@ -1,6 +1,6 @@
 """Tells whether a path exists, and raises OSError if that can't be known.
 
-From Python 3.14 on, `Path.exists` and `Path.is_file` answer False after any error. Data on a
+`Path.exists` and `Path.is_file` answer False after any error. Data on a
 failing disk, or in a directory that may not be read, would seem to be gone.
 """
 

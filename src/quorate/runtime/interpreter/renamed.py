@@ -11,7 +11,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 __all__ = ["deprecated", "renamed"]
 
 if TYPE_CHECKING:
-    from typing_extensions import deprecated
+    from warnings import deprecated
 else:
 
     def deprecated(advice: str, *, category: None) -> Callable[[Function], Function]:

@@ -27,7 +27,6 @@ from quorate.runtime.transport.certificates import Certificate
 from quorate.runtime.transport.handshake import ConnectionLimits
 from quorate.runtime.transport.large_frame import LARGE_BYTES, LargeFrame
 from quorate.runtime.transport.tls import CheckedObject
-from quorate.runtime.transport.write_parts import write_parts
 
 logger = logging.getLogger("quorate.transport")
 
@@ -388,7 +387,7 @@ class Connection(asyncio.Protocol):
             if size <= JOIN_LIMIT:
                 transport.write(_pack(size) + payload)
             else:
-                write_parts(transport, (_pack(size), payload))
+                transport.writelines((_pack(size), payload))
 
     def close(self, reason: str) -> None:
         """Send the queue, for at most a second, then end the connection. May be called twice."""
@@ -596,7 +595,7 @@ class Connection(asyncio.Protocol):
         if size <= JOIN_LIMIT:
             transport.write(b"".join(gathered))
         else:
-            write_parts(transport, gathered)
+            transport.writelines(gathered)
 
     def _overflow(self) -> None:
         error = ConnectionLost(

@@ -39,9 +39,3 @@ class _OuterTransport:
         # After a second `close`, most of its methods raise AttributeError (CPython's gh-98539).
         if not self._transport.is_closing():
             self._transport.close()
-
-    def _force_close(self, error: BaseException | None) -> None:
-        try:
-            self._transport._force_close(error)  # noqa: SLF001  the inner TLS calls it
-        except TypeError:  # before Python 3.11.8 and 3.12.2 (CPython's gh-113214)
-            self._transport.abort()

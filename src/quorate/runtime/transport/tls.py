@@ -370,9 +370,8 @@ def _checked_chain(connection: Any) -> Chain | None:
         return None
     own: bytes = connection.getpeercert(binary_form=True)
     chain = context.chains.pop(own, None)
-    if verified := connection._sslobj.get_verified_chain():  # noqa: SLF001  public only from 3.13
+    if encoded := connection.get_verified_chain():
         try:
-            encoded = [ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in verified]
             chain = Chain(tuple(map(read_certificate, encoded)), context.authorities & {*encoded})
         except ValueError as error:
             raise Withdrawn(f"the certificate can't be read: {error}") from error

@@ -9,7 +9,7 @@ long, nested or missing values stay separate.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any, Final, NamedTuple, cast
 
 import numpy as np
@@ -18,7 +18,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import ipc
 
-from quorate.runtime.interpreter.caching import cached_property
 from quorate.sorting.columns.hashes import sum_of_rows, sums_of_columns, texts_of
 from quorate.sorting.columns.reader import plain_rows
 from quorate.sorting.columns.string_views import (

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from typing import Final, Protocol
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from quorate.runtime.interpreter.caching import cached_property
 from quorate.sorting.columns.hashes import sum_of_rows
 from quorate.sorting.columns.packed_rows import (
     Layout,

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from quorate.runtime.interpreter.caching import cached_property
 from quorate.sorting.formats import Lines
 from quorate.sorting.plan import ROW_BYTES
 from quorate.sorting.rows.row_hashes import BLOCK_BYTES, Bytes, mixed, sums_of_texts, words_from

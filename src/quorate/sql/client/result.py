@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from typing import Any, ClassVar, TypeVar, overload
 
 import msgspec
 
 from quorate.errors import InvalidRequest
-from quorate.runtime.interpreter.caching import cached_property
 from quorate.sql.requests import Rows
 from quorate.store.value_types import undefined_name
 

@@ -293,7 +293,7 @@ def _post_init(cls: Any) -> Any:
 
 def _is_derived(cls: Any, name: str, fields: dict[str, Any]) -> bool:
     """Return whether a class makes an attribute itself. Earlier versions did not list these."""
-    if isinstance(getattr(cls, name, None), functools.cached_property):  # noqa: TID251  users' classes have it
+    if isinstance(getattr(cls, name, None), functools.cached_property):
         return True
     with suppress(Exception):  # then it can't tell
         trial = object.__new__(cls)

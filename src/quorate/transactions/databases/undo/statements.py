@@ -5,11 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from enum import Enum, auto
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Final, NoReturn
 
 from quorate.errors import InvalidRequest
-from quorate.runtime.interpreter.caching import cached_property
 from quorate.sql.lexer import Token, tokens_of
 
 CACHED_LENGTH: Final = 4_000

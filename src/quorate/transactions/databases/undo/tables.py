@@ -5,11 +5,11 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 from urllib.parse import quote
 
 from quorate.errors import InvalidRequest
-from quorate.runtime.interpreter.caching import cached_property
 
 KEY_MAX: Final = 200
 """Longer keys are named by their hash in the names of rows."""
