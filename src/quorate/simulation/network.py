@@ -21,7 +21,7 @@ import ssl
 from collections import deque
 from collections.abc import Callable
 from random import Random
-from typing import Any
+from typing import Any, cast
 
 from quorate.runtime.ports import DatagramSocket, Listening, Received
 from quorate.runtime.transport.forwarding import SpliceEnd
@@ -281,11 +281,10 @@ def _fail(future: asyncio.Future[None], error: Exception) -> None:
         future.set_exception(error)
 
 
-class Stream(asyncio.Transport):
-    """One end of a connection: an asyncio transport."""
+class Stream:
+    """One end of a connection: an `asyncio.Transport` without that base, which mypyc refuses."""
 
     def __init__(self, network: VirtualNetwork, host: Host, remote: Host) -> None:
-        super().__init__()
         self._network = network
         self._scheduler = network.scheduler
         self._host = host
@@ -328,7 +327,7 @@ class Stream(asyncio.Transport):
         """Connect the protocol; called inside the process."""
         self._protocol = protocol
         self._host.streams[self] = None
-        protocol.connection_made(self)
+        protocol.connection_made(cast("asyncio.Transport", self))
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Send bytes."""

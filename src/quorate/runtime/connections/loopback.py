@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from quorate.runtime.ports import Listening, Network
 
@@ -47,8 +47,8 @@ class LoopbackNetwork:
         loop = asyncio.get_running_loop()
         near, far = _End(loop, factory()), _End(loop, self._accept())
         near.other, far.other = far, near
-        far.protocol.connection_made(far)
-        near.protocol.connection_made(near)
+        far.protocol.connection_made(cast("asyncio.Transport", far))
+        near.protocol.connection_made(cast("asyncio.Transport", near))
         near.busy = far.busy = False
 
     async def listen(
@@ -62,15 +62,14 @@ class LoopbackNetwork:
         return await self._below.listen(factory, host, port, tls)
 
 
-class _End(asyncio.Transport):
+class _End:
     """One end of a connection. Written data arrives at once, without a turn of the event loop.
 
     But a protocol is never called while it is running: data that is sent to it meanwhile arrives in
-    the next turn of the loop.
+    the next turn of the loop. It is an `asyncio.Transport` without that base, which mypyc refuses.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, protocol: asyncio.Protocol) -> None:
-        super().__init__()
         self.protocol = protocol
         self.other: _End
         self.busy = True
