@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 import psutil
 
-Item = TypeVar("Item")
 PATIENCE_SECONDS: Final = 60.0
 
 
@@ -20,7 +19,7 @@ def until(condition: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
-def next_items(changes: Iterator[Item]) -> list[Item]:
+def next_items[Item](changes: Iterator[Item]) -> list[Item]:
     """Return the items of the first loop over `changes` that gets any before its timeout."""
     items: list[Item] = []
 

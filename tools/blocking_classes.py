@@ -385,7 +385,8 @@ def _method(method: Function, owner: str) -> Iterator[str]:
     returns = _translate(method.returns)
     yield ""
     yield from (f"    @{each.removeprefix('async')}" for each in decorators)
-    yield f"    def {method.name}({parameters}) -> {returns}:"
+    generic = f"[{', '.join(map(ast.unparse, method.type_params))}]" if method.type_params else ""
+    yield f"    def {method.name}{generic}({parameters}) -> {returns}:"
     if "overload" in decorators:
         yield "        ..."
         return
@@ -455,7 +456,7 @@ def _arguments(parameters: ast.arguments) -> Iterator[str]:
 
 def _translate(annotation: ast.expr) -> str:
     """Return a type with blocking classes in the place of async ones."""
-    text = re.sub(r"^AsyncGenerator\[(.*), None\]$", r"Iterator[\1]", ast.unparse(annotation))
+    text = re.sub(r"^AsyncGenerator\[(.*)\]$", r"Iterator[\1]", ast.unparse(annotation))
     text = text.replace("AsyncIterator[", "Iterator[")
     return re.sub(r"\w+", lambda word: TYPES.get(word[0], word[0]), text)
 

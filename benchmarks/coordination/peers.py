@@ -163,7 +163,7 @@ class Etcd(CommandPeer):
         for node in range(NODES):
             try:
                 status = await asyncio.to_thread(_post, self.endpoints[node])
-            except (OSError, urllib.error.URLError, ValueError):
+            except OSError, urllib.error.URLError, ValueError:
                 continue
             if status.get("leader") and status["leader"] == status["header"]["member_id"]:
                 return node

@@ -244,7 +244,7 @@ class PostgreSql(Peer):
                     found = await asyncpg.connect(
                         host="127.0.0.1", port=self._ports[number], user="postgres"
                     )
-                except (OSError, asyncpg.PostgresError):
+                except OSError, asyncpg.PostgresError:
                     await asyncio.sleep(0.1)
                 else:
                     await found.close()

@@ -41,7 +41,7 @@ async def quorate_lock(stack: AsyncExitStack, url: str, names: list[str]) -> lis
 
         return work
 
-    return list(map(work_of, clients, names))
+    return list(map(work_of, clients, names, strict=False))
 
 
 async def advisory_lock(stack: AsyncExitStack, url: str, names: list[str]) -> list[Work]:

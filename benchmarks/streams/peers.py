@@ -51,7 +51,7 @@ class Peer(ABC):
         """Send messages with many in flight, and wait until all are acknowledged."""
 
     @abstractmethod
-    def receive(self) -> AsyncGenerator[list[bytes], None]:
+    def receive(self) -> AsyncGenerator[list[bytes]]:
         """Yield the values from the beginning, and wait for more."""
 
     @abstractmethod
@@ -101,7 +101,7 @@ class Quorate(Peer):
             for _ in range(count):
                 await producer.send(value)
 
-    async def receive(self) -> AsyncGenerator[list[bytes], None]:
+    async def receive(self) -> AsyncGenerator[list[bytes]]:
         async with aclosing(self.topic.batches(WAVE)) as batches:
             async for batch in batches:
                 yield [each.value for each in batch]
@@ -143,7 +143,7 @@ class ByConfluent(Quorate):
                     self._producer.poll(0.01)
         assert not self._producer.flush(START_SECONDS)
 
-    async def receive(self) -> AsyncGenerator[list[bytes], None]:
+    async def receive(self) -> AsyncGenerator[list[bytes]]:
         # By default it sleeps for a second whenever its queue is full.
         own = {"group.id": "g", "enable.auto.commit": False, "fetch.queue.backoff.ms": 10}
         consumer = confluent_kafka.Consumer({**self._settings, **own})
@@ -228,7 +228,7 @@ class JetStream(Servers):
             sent = range(min(wave, count - first))
             await asyncio.gather(*[await self._js.publish_async(self.stream, value) for _ in sent])
 
-    async def receive(self) -> AsyncGenerator[list[bytes], None]:
+    async def receive(self) -> AsyncGenerator[list[bytes]]:
         arrived: asyncio.Queue[bytes] = asyncio.Queue()
 
         async def take(message: Any) -> None:
@@ -295,7 +295,7 @@ class Redis(Servers):
                 pipeline.xadd(self.stream, {b"v": value})
             await pipeline.execute_command("WAIT", 1, 0).execute()
 
-    async def receive(self) -> AsyncGenerator[list[bytes], None]:
+    async def receive(self) -> AsyncGenerator[list[bytes]]:
         last = b"0"
         while True:
             ((_, found),) = await self._client.xread({self.stream: last}, count=WAVE, block=0)

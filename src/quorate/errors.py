@@ -171,7 +171,7 @@ class AccountFault(enum.IntEnum):
     NO_PASSWORD = 11
 
     @classmethod
-    def _missing_(cls, _: object) -> "AccountFault":
+    def _missing_(cls, _: object) -> AccountFault:
         return cls.OTHER
 
 

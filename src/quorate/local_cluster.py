@@ -169,7 +169,7 @@ class LocalNode:
                 return None
             # With its id, since a node of another cluster may have got the port meanwhile.
             status = await probe(self.address, identity.cluster_id)
-        except (QuorateError, OSError):
+        except QuorateError, OSError:
             return None
         if self.etcd and not status.etcd:
             return None

@@ -56,7 +56,7 @@ def test_a_call_that_arrives_while_the_loop_ends_is_refused() -> None:
     began: list[bool] = []
     kept: list[object] = []
 
-    async def slow_to_end() -> AsyncGenerator[None, None]:
+    async def slow_to_end() -> AsyncGenerator[None]:
         try:
             yield
         finally:
@@ -233,7 +233,7 @@ def test_closing_a_client_of_a_shared_memory_ends_its_waiters_only() -> None:
 def test_an_interrupted_iteration_raises_the_interrupt() -> None:
     ended = []
 
-    async def pages() -> AsyncGenerator[list[int], None]:
+    async def pages() -> AsyncGenerator[list[int]]:
         yield [1]
         try:
             # Again and again: a signal that comes just before a thread waits does not wake it.

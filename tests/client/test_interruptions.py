@@ -324,7 +324,7 @@ def taken(
     interrupt(take)
     try:
         take()
-    except (InvalidRequest, sqlite3.OperationalError):
+    except InvalidRequest, sqlite3.OperationalError:
         assert may_refuse
         return None
     finally:

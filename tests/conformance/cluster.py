@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -27,8 +27,6 @@ from quorate.store.port import Limits
 ROOT = Credentials(user="root", password="secret")
 TEST_SECONDS = 1_200
 """How much virtual time a test may take."""
-
-Result = TypeVar("Result")
 
 
 class Cluster:
@@ -84,7 +82,9 @@ class Cluster:
         ports = (process or self.process).ports
         return AsyncClient(url, timeout=timeout, credentials=login, ports=ports)
 
-    async def run_on(self, node: SimulatedNode, work: Coroutine[Any, Any, Result]) -> Result:
+    async def run_on[Result](
+        self, node: SimulatedNode, work: Coroutine[Any, Any, Result]
+    ) -> Result:
         """Run a coroutine in the process of a node."""
         task = node.process.start(work)
 

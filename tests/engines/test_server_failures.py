@@ -37,7 +37,7 @@ async def put_for_certain(client: quorate.AsyncClient, key: str, value: str) -> 
     while True:
         try:
             await client.kv.put(key, value)
-        except (OutcomeUnknown, Unavailable):
+        except OutcomeUnknown, Unavailable:
             continue
         return
 
@@ -99,7 +99,7 @@ def test_two_clients_never_hold_one_lock_while_servers_restart(
                         await asyncio.sleep(0.001)
                         count += 1
                         inside -= 1
-                except (OutcomeUnknown, Unavailable):
+                except OutcomeUnknown, Unavailable:
                     continue
 
         async with (

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import selectors
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 
 class VirtualClock:
@@ -35,7 +33,7 @@ class _JumpingSelector(selectors.SelectSelector):
         return super().select(0)
 
 
-def run(main: Callable[[VirtualClock], Coroutine[Any, Any, Result]]) -> Result:
+def run[Result](main: Callable[[VirtualClock], Coroutine[Any, Any, Result]]) -> Result:
     """Run `main` to its end in virtual time."""
     clock = VirtualClock()
 

@@ -83,7 +83,7 @@ def world_with(mounts: int) -> Iterator[World]:
 def serves(s3: S3) -> bool:
     try:
         return bool(s3.client.list_buckets())
-    except (BotoCoreError, ClientError):
+    except BotoCoreError, ClientError:
         return False
 
 
@@ -561,7 +561,7 @@ def some_bytes(chance: Random) -> bytes:
 def assert_same(found: bytes, expected: bytes) -> None:
     """Compare without the long diff of pytest."""
     if found != expected:
-        first = sum(1 for _ in takewhile(bool, map(eq, found, expected)))
+        first = sum(1 for _ in takewhile(bool, map(eq, found, expected, strict=False)))
         pytest.fail(f"{len(found)} bytes, expected {len(expected)}; they differ from {first} on")
 
 

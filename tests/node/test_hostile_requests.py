@@ -432,7 +432,7 @@ def unreadable(frame: bytes) -> bool:
     """Tell whether it is no message at all; what can be read is another member's word."""
     try:
         return not _decode_peer(frame)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return True
 
 

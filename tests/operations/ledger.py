@@ -69,7 +69,7 @@ class Ledger:
         self._doubts.update({item: before[item] | new[item] for item in new})
         try:
             yield
-        except (Unavailable, DiskFull, StatementFailed):
+        except Unavailable, DiskFull, StatementFailed:
             if atomic:
                 self._doubts.update(before)
             raise

@@ -36,7 +36,7 @@ def main(first: int, count: int = 1) -> int:
         begin = time.process_time()
         try:
             outcome = simulate(seed)
-        except (Exception, pytest.fail.Exception):  # noqa: BLE001  the other years go on
+        except Exception, pytest.fail.Exception:  # noqa: BLE001  the other years go on
             outcome = f"FAILED\n{traceback.format_exc()}"
             failed.append(seed)
         print(f"year {seed}, {time.process_time() - begin:.1f} s: {outcome}", flush=True)  # noqa: T201  a command

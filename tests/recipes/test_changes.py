@@ -25,7 +25,7 @@ class Writer(NamedTuple):
 
 
 Followed = tuple[
-    Callable[[quorate.AsyncClient], AsyncGenerator[Any, None]],
+    Callable[[quorate.AsyncClient], AsyncGenerator[Any]],
     Callable[[Writer, int], Awaitable[object]],
     Callable[[Any], int],
 ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import pytest
@@ -20,8 +20,6 @@ from quorate.simulation.plan import draw_plan
 from quorate.simulation.process import Process
 from quorate.simulation.scheduler import SECOND
 from quorate.simulation.world import World
-
-Result = TypeVar("Result")
 
 
 class Patient(PlacementDriver):
@@ -50,7 +48,7 @@ class Cluster:
         addresses = [machine.address for machine in self.world.members()]
         return ClusterStore(addresses, timeout=30.0, ports=self.process.ports)
 
-    def call(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def call[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         task = self.process.start(work)
         self.until(task.done)
         return task.result()

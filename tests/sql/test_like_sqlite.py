@@ -17,7 +17,7 @@ from logging.handlers import BufferingHandler
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
-from typing import Any, ClassVar, NamedTuple, TypeVar
+from typing import Any, ClassVar, NamedTuple
 
 import apsw
 import pytest
@@ -39,7 +39,6 @@ from quorate.sql.client.syntax import CHANGES, CONTROLS, verb_of
 from quorate.sql.names import ROWID_NAMES
 from quorate.sql.requests import BUSY, BUSY_SNAPSHOT, ROLLED_BACK
 
-Result = TypeVar("Result")
 STEPS = 100
 """How many steps one cluster takes."""
 SEEDS = st.integers(0, 1 << 32)
@@ -258,7 +257,7 @@ class ClusterAndFile(RuleBasedStateMachine):
         self.observer.close()
         self.directory.cleanup()
 
-    def wait(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def wait[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         task, scheduler = self.cluster.process.start(work), self.cluster.world.scheduler
         scheduler.run(scheduler.now + 120 * SECOND, task.done)
         assert task.done(), "it hangs"
@@ -444,7 +443,7 @@ class WithLocalReplicas(ClusterAndFile):
 
     has_replica = True
 
-    def wait(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def wait[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         async def in_scope() -> Result:
             with read_scope():
                 return await work

@@ -39,7 +39,7 @@ class Load:
             number += WORKERS
             try:
                 version = await self._users.put(key, value)
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 continue
             self.acknowledged[key] = value, version
             self.written += 1

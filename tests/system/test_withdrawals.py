@@ -155,7 +155,7 @@ def withdrawal(request: pytest.FixtureRequest, server: Server) -> Iterator[Withd
             try:
                 opened = [stack.enter_context(server.connect(port, context)) for port in PORTS]
                 break
-            except (ssl.SSLError, ConnectionError):  # on a slow machine it has expired already
+            except ssl.SSLError, ConnectionError:  # on a slow machine it has expired already
                 seconds *= 2
                 assert seconds < PATIENCE
         connections = {port: (e, address_of(e)) for port, e in zip(PORTS, opened, strict=True)}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from tests.gateways.s3.gateway import client_of
 
@@ -14,10 +14,11 @@ from quorate.gateways.s3.access_keys import add_key
 from quorate.local_cluster import LocalCluster
 
 ROOT = Credentials(user="root", password="secret")
-Result = TypeVar("Result")
 
 
-def run_as(url: str, who: Credentials, body: Callable[[AsyncClient], Awaitable[Result]]) -> Result:
+def run_as[Result](
+    url: str, who: Credentials, body: Callable[[AsyncClient], Awaitable[Result]]
+) -> Result:
     async def main() -> Result:
         async with asyncio.timeout(60), AsyncClient(url, credentials=who, timeout=60) as client:
             return await body(client)
@@ -45,7 +46,7 @@ class Team:
     def grant(self, permission: Permission) -> None:
         self._root.accounts.grant_permission(self.name, permission)
 
-    def run(self, body: Callable[[AsyncClient], Awaitable[Result]]) -> Result:
+    def run[Result](self, body: Callable[[AsyncClient], Awaitable[Result]]) -> Result:
         return run_as(self.url, self.login, body)
 
     def s3(self) -> Any:

@@ -251,7 +251,7 @@ class Cancelled:
         self._moment = moment
         self.was_reached = False
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         error: BaseException | None = None
         for number in itertools.count():
             try:

@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Container, Iterator
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -32,10 +32,8 @@ THREAD_BYTES: Final = 128 * 1024
 """From this size on, a block's digest is worth a thread."""
 INDEX_ROWS: Final = 10_000
 
-Content = TypeVar("Content")
 
-
-def decoder_of(kind: type[Content]) -> Callable[[bytes], Content]:
+def decoder_of[Content](kind: type[Content]) -> Callable[[bytes], Content]:
     """Return what decodes a block or a note. That raises SnapshotDamaged."""
     decoder = msgspec.msgpack.Decoder(kind)
 

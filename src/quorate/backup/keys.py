@@ -157,7 +157,7 @@ class Keys(Part):
         with suppress(LeaseExists):
             await repeating(partial(self._store.grant_lease, saved[0], saved[1] / 1000))
 
-    async def _present(self, prefix: bytes) -> AsyncGenerator[list[KeyValue], None]:
+    async def _present(self, prefix: bytes) -> AsyncGenerator[list[KeyValue]]:
         """Give the keys with a prefix that programs have written, in pages."""
         start, end = prefix, prefix_end(prefix) if prefix else b""
         while not end or start < end:

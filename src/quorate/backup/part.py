@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
-from typing import ClassVar, Final, NamedTuple, TypeVar
+from typing import ClassVar, Final, NamedTuple
 
 from quorate.backup.blocks import BlockReader, BlockWriter
 from quorate.backup.fence import Fence
@@ -25,8 +25,6 @@ from quorate.errors import (
     Unavailable,
 )
 from quorate.store.types import KeyValue
-
-Each = TypeVar("Each")
 
 UNREADABLE: Final = (Unavailable, OutcomeUnknown, FileDamaged, StatementFailed, InvalidRequest)
 """With these errors the cluster says that it can't give some data. A backup goes on without it."""
@@ -127,7 +125,7 @@ class Part(ABC):
         raise NotImplementedError
 
 
-async def run_all(
+async def run_all[Each](
     function: Callable[[Each], Awaitable[object]], items: Iterable[Each], at_once: int
 ) -> None:
     """Call a function for each item, some at a time. The first error cancels the other calls."""
@@ -146,12 +144,12 @@ async def run_all(
         await asyncio.gather(*workers, return_exceptions=True)
 
 
-async def repeating(call: Callable[[], Awaitable[Each]]) -> Each:
+async def repeating[Each](call: Callable[[], Awaitable[Each]]) -> Each:
     """Repeat a call that may happen twice, if a failover takes longer than the client's timeout."""
     for _ in range(TRIES - 1):
         try:
             return await call()
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             continue
     return await call()
 

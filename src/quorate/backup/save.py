@@ -187,7 +187,7 @@ class Save:
                 # For each try, since the last one may have failed by losing its lease.
                 await repeating(partial(self._tell_running, backup))
                 saved = await self._save(blocks)
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 if saved is None and not tries_left:
                     raise
             else:

@@ -10,7 +10,7 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.cli.options import tls_of
 from quorate.client.async_client import AsyncClient
@@ -26,8 +26,6 @@ READING: Final = (
     *("info", "queues", "schedules"),
 )
 """The commands that only read. `watch` may wait for a store that is still to come."""
-
-Result = TypeVar("Result")
 
 
 def credentials_of(arguments: argparse.Namespace) -> Credentials | None:
@@ -47,7 +45,7 @@ def cluster_store(client: AsyncClient, what: str) -> ClusterStore:
     return client.store
 
 
-def with_client(
+def with_client[Result](
     arguments: argparse.Namespace, body: Callable[[AsyncClient], Awaitable[Result]]
 ) -> Result:
     """Run `body` with a client of the cluster that the options name.
@@ -72,7 +70,7 @@ def with_client(
     return run_until_signal(call)
 
 
-def run_until_signal(body: Callable[[], Awaitable[Result]]) -> Result:
+def run_until_signal[Result](body: Callable[[], Awaitable[Result]]) -> Result:
     """Run `body` in a new event loop. SIGTERM and SIGHUP cancel it, and then end the process.
 
     On Windows, Ctrl-Break does.

@@ -12,13 +12,12 @@ from argparse import SUPPRESS
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from itertools import pairwise
-from typing import Any, Final, NoReturn, TypeAlias, TypeVar
+from typing import Any, Final, NoReturn, TypeAlias
 
 from quorate.cli.exit_codes import SHORT_HELP
 from quorate.runtime.transport.tls import TlsConfig
 from quorate.store.credentials import without_password
 
-Result = TypeVar("Result")
 Commands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"  # noqa: SLF001  it has no public name
 DEADLINE_SECONDS: Final = 10.0
 UNITS: Final = {"": 0, "K": 10, "M": 20, "G": 30, "T": 40}

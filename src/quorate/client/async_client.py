@@ -19,7 +19,7 @@ from datetime import timedelta
 from functools import partial
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Self, cast, overload
 
 from quorate.client import lazy
 from quorate.client.engine_table import (
@@ -86,7 +86,6 @@ if TYPE_CHECKING:  # a program loads an engine, maps, databases or files when it
 DEFAULT_URL: Final = "quorate://127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
 """The nodes of `quorate dev`, so that any one of them may be down."""
 
-_Part = TypeVar("_Part")
 
 logger: logging.Logger = logging.getLogger("quorate.client")
 
@@ -736,14 +735,14 @@ class AsyncClient:
         router: Router = self._router_to_nodes("maps", NodeRouter)
         return router
 
-    def _keep_first(self, name: str, made: _Part) -> _Part:
+    def _keep_first[Part](self, name: str, made: Part) -> Part:
         """Return the part that was made first under this name.
 
         The blocking client reads properties in its callers' threads, so several may make a part at
         once. The others are dropped before they open anything. With a lock instead, a signal
         handler that calls the client could wait for the thread that it has interrupted.
         """
-        first: _Part = self._parts.setdefault(name, made)
+        first: Part = self._parts.setdefault(name, made)
         return first
 
     def _check_open(self) -> None:

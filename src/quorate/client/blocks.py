@@ -8,17 +8,17 @@ from collections.abc import Callable, Generator, Iterator
 from functools import partial, wraps
 from operator import methodcaller
 from types import TracebackType
-from typing import Any, Generic, ParamSpec, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 from quorate.errors import QuorateError
 from quorate.runtime.interpreter.with_blocks import WithBlock, begin_block, own_exit
 
-Arguments = ParamSpec("Arguments")
 Thing = TypeVar("Thing")
-Method = TypeVar("Method", bound=Callable[..., Any])
 
 
-def guarded(outcome: type[Exception] = QuorateError) -> Callable[[Method], Method]:
+def guarded[Method: Callable[..., Any]](
+    outcome: type[Exception] = QuorateError,
+) -> Callable[[Method], Method]:
     """Decorate an `__exit__` for `guard`. Its work is done if it returns or raises `outcome`."""
 
     def decorate(leave: Method) -> Method:
@@ -47,7 +47,7 @@ def guard(manager: object, rescue: Callable[[], object]) -> None:
     begin_block(manager, rescue)
 
 
-def under_lock(lock: threading.Lock, work: Callable[[], Thing]) -> Thing:
+def under_lock[Thing](lock: threading.Lock, work: Callable[[], Thing]) -> Thing:
     """Call a function under a lock. On Python 3.14, an interrupted `with lock` may keep it."""
     held: list[bool] = []
     try:
@@ -58,7 +58,7 @@ def under_lock(lock: threading.Lock, work: Callable[[], Thing]) -> Thing:
             lock.release()
 
 
-def contextmanager(
+def contextmanager[**Arguments, Thing](
     function: Callable[Arguments, Iterator[Thing]],
 ) -> Callable[Arguments, GeneratorBlock[Thing]]:
     """Do as `contextlib.contextmanager`, but close the generator if the `with` is interrupted.
@@ -78,7 +78,7 @@ class GeneratorBlock(contextlib.ContextDecorator, Generic[Thing]):
 
     def __init__(self, start: Callable[[], Iterator[Thing]]) -> None:
         self._start = start
-        generator = self._generator = cast("Generator[Thing, None, None]", start())
+        generator = self._generator = cast("Generator[Thing]", start())
         self._manager = contextlib.contextmanager(lambda: generator)()
 
     def _recreate_cm(self) -> GeneratorBlock[Thing]:

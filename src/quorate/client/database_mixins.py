@@ -23,7 +23,6 @@ from quorate.sql.client.syntax import QUERIES, verb_of
 from quorate.sql.local_replica.scopes import is_in_scope
 from quorate.store.types import ReadConsistency
 
-Returned = TypeVar("Returned")
 TransactionT = TypeVar("TransactionT", bound=AbstractContextManager[Any])
 
 
@@ -76,7 +75,7 @@ class DatabaseBody(DirectCalls[Database], Generic[TransactionT]):
         There is always at least one batch, so you get the columns even if there are no rows.
         """
 
-        async def each() -> AsyncGenerator[list[Result], None]:
+        async def each() -> AsyncGenerator[list[Result]]:
             batches = self._wrapped.batches(
                 sql, parameters, consistency=consistency, timeout=timeout
             )
@@ -90,7 +89,7 @@ class DatabaseBody(DirectCalls[Database], Generic[TransactionT]):
         """Return an interactive transaction, which can span several calls."""
         raise NotImplementedError
 
-    def run(self, function: Callable[[TransactionT], Returned]) -> Returned:
+    def run[Returned](self, function: Callable[[TransactionT], Returned]) -> Returned:
         """Call a function with a transaction, and commit it. Return the function's result.
 
         If the transaction is lost, for example because its node failed, the function is called

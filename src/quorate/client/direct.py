@@ -25,7 +25,6 @@ from quorate.errors import InvalidRequest, OutcomeUnknown
 if TYPE_CHECKING:
     from quorate.engines.cluster.direct_call import DirectCall
 
-Result = TypeVar("Result")
 Wrapped = TypeVar("Wrapped")
 
 TIMEOUT_SECONDS_MIN: Final = 2.0
@@ -37,7 +36,7 @@ def may_call_directly(portal: Portal, timeout: float) -> bool:
     return timeout >= TIMEOUT_SECONDS_MIN and portal.allows_direct_calls(timeout)
 
 
-def call_directly(portal: Portal, call: DirectCall[Result], *, goes_on: bool) -> Result:
+def call_directly[Result](portal: Portal, call: DirectCall[Result], *, goes_on: bool) -> Result:
     """Return or raise what the call on the loop would. `goes_on` is that of `Portal.call`."""
     try:
         call.ask()
@@ -72,7 +71,7 @@ class DirectCalls(Generic[Wrapped]):
     def _twin(self) -> Wrapped | None:
         return self._make_twin()
 
-    def _call(
+    def _call[Result](
         self, method: Callable[[Wrapped], Coroutine[Any, Any, Result]], *, goes_on: bool = False
     ) -> Result:
         twin = self._twin

@@ -72,7 +72,7 @@ class FilesBody:
         if another one has taken its path.
         """
 
-        async def begin() -> AsyncGenerator[PathChange, None]:
+        async def begin() -> AsyncGenerator[PathChange]:
             changes = self._wrapped.watch(path, timeout=timeout)
             await self._wrapped.tree.watches_begun()
             return changes

@@ -105,7 +105,7 @@ class AsyncKV:
     @whole_or_error
     async def items(
         self, start: Text = b"", end: Text = b"", *, prefix: Text | None = None
-    ) -> AsyncGenerator[KeyValue, None]:
+    ) -> AsyncGenerator[KeyValue]:
         """Yield all keys in [start, end), or all with a prefix, in order.
 
         You see a snapshot from the start of the iteration. If the iteration outlasts the store's
@@ -118,7 +118,7 @@ class AsyncKV:
     @whole_or_error
     async def pages(
         self, start: Text = b"", end: Text = b"", *, prefix: Text | None = None
-    ) -> AsyncGenerator[list[KeyValue], None]:
+    ) -> AsyncGenerator[list[KeyValue]]:
         """Yield the same as `items`, in lists."""
         query = _range(start, end, prefix)
         past = self._store.capabilities.past_revisions

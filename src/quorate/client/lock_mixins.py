@@ -9,7 +9,7 @@ import inspect
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial, wraps
 from types import TracebackType
-from typing import Any, Self, TypeAlias, TypeVar, cast
+from typing import Any, Self, TypeAlias, cast
 
 from quorate.client.portal import Cleanup, Portal
 from quorate.errors import InvalidRequest, LockTimeout, QuorateError
@@ -23,7 +23,6 @@ from quorate.recipes.queues import Element
 from quorate.runtime.interpreter.with_blocks import WithBlock, begin_block, own_exit
 from quorate.store.arguments import checked_method
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 _Release: TypeAlias = tuple[
     Portal, Callable[[Caller], Coroutine[Any, Any, None]], Callable[[], Caller], list[bool]
 ]
@@ -160,7 +159,7 @@ class ClaimBody:
         if block is not None:
             block.rescue = None
 
-    def __call__(self, function: Function) -> Function:
+    def __call__[Function: Callable[..., Any]](self, function: Function) -> Function:
         """Decorate a function, so that each call holds the lock; a generator, while it is open."""
         if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
             raise _not_for_async(function)

@@ -76,7 +76,7 @@ class MapBrackets(DirectCalls[Map[KeyT, Value]], Generic[KeyT, Value]):
         """Iterate over the values, like `items`."""
         return iterate(self._portal, self._column(1))
 
-    async def _column(self, index: int) -> AsyncGenerator[list[Any], None]:
+    async def _column(self, index: int) -> AsyncGenerator[list[Any]]:
         async with aclosing(self._wrapped.pages()) as pages:
             async for page in pages:
                 yield [item[index] for item in page]

@@ -53,7 +53,6 @@ from quorate.runtime.interpreter.process_bound import not_picklable
 
 Result = TypeVar("Result")
 Thing = TypeVar("Thing")
-Closable = TypeVar("Closable", bound="_Closable")
 Cleanup = Callable[[], Coroutine[Any, Any, object]]
 
 END_SECONDS: Final = 1.0
@@ -255,7 +254,7 @@ class Portal:
             and self._process == os.getpid()
         )
 
-    def open(self, make: Callable[[], Closable]) -> Closable:
+    def open[Closable: _Closable](self, make: Callable[[], Closable]) -> Closable:
         """Make a client on the loop. It is closed when the portal is closed, or is garbage."""
 
         def open_there() -> Closable:
@@ -264,7 +263,7 @@ class Portal:
 
         return self.run(open_there)
 
-    def call(
+    def call[Result](
         self,
         function: Callable[[], Coroutine[Any, Any, Result]],
         undo: Callable[[Result], Coroutine[Any, Any, object]] | None = None,
@@ -292,7 +291,7 @@ class Portal:
                 call.forget_error()
             raise
 
-    def finish(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    def finish[Result](self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Do the same as `call` for a release or a rollback: an interruption does not stop it.
 
         In the loop's own thread it raises InvalidRequest, and the function runs later.
@@ -357,7 +356,7 @@ class Portal:
                 "use another client in the callback"
             )
 
-    def _wait(self, call: _Call[Result]) -> Result:
+    def _wait[Result](self, call: _Call[Result]) -> Result:
         try:
             self._calls[call] = None
             self._begin(call)
@@ -365,7 +364,7 @@ class Portal:
         finally:
             self._calls.pop(call, None)
 
-    def _begin(self, call: _Call[Result]) -> None:
+    def _begin[Result](self, call: _Call[Result]) -> None:
         try:
             self._loop.call_soon_threadsafe(self._start, call)
         except RuntimeError:
@@ -374,12 +373,12 @@ class Portal:
         if self._ended or self._used.has_ended:
             call.fail(InvalidRequest(CLOSED))
 
-    def _start(self, call: _Call[Result]) -> None:
+    def _start[Result](self, call: _Call[Result]) -> None:
         # A loop that has stopped runs a little longer, to clean up. Nothing may begin then.
         if not self._ended:
             call.begin(self._settle)
 
-    def run(self, function: Callable[[], Result]) -> Result:
+    def run[Result](self, function: Callable[[], Result]) -> Result:
         """Call a plain function on the loop, where async objects must be created and changed."""
 
         async def run() -> Result:
@@ -387,7 +386,7 @@ class Portal:
 
         return self.call(run)
 
-    def wait_for(self, function: Callable[[], Awaitable[Result]]) -> Result:
+    def wait_for[Result](self, function: Callable[[], Awaitable[Result]]) -> Result:
         """Do the same as `call`, for a function that returns a future."""
 
         async def wait() -> Result:
@@ -641,7 +640,7 @@ def _refuse_green_threads() -> None:
 
 
 @contextmanager
-def entered(portal: Portal, entering: AbstractAsyncContextManager[Thing]) -> Iterator[Thing]:
+def entered[Thing](portal: Portal, entering: AbstractAsyncContextManager[Thing]) -> Iterator[Thing]:
     """Use an async context manager in a blocking `with`."""
     has_left = False
 
@@ -717,7 +716,7 @@ class Resuming(Iterator[Thing]):
 class follow(Resuming[Thing]):  # noqa: N801  it is used like `iterate`
     """Iterate over changes in a blocking `for`. After a timeout, another one goes on."""
 
-    def __init__(self, portal: Portal, changes: AsyncGenerator[Thing, None]) -> None:
+    def __init__(self, portal: Portal, changes: AsyncGenerator[Thing]) -> None:
         assert isinstance(changes, Changes)
         super().__init__(portal, changes.next_page)
         self._changes: Changes[Thing] = changes
@@ -728,10 +727,10 @@ class follow(Resuming[Thing]):  # noqa: N801  it is used like `iterate`
 
 
 @not_picklable
-class WholeOrError(Generator[Thing, None, None]):
+class WholeOrError(Generator[Thing]):
     """A generator that raises again after an exception. A plain one would seem to be complete."""
 
-    def __init__(self, items: Generator[Thing, None, None]) -> None:
+    def __init__(self, items: Generator[Thing]) -> None:
         self._items = items
         self._is_cut = False
 
@@ -759,7 +758,7 @@ class WholeOrError(Generator[Thing, None, None]):
         self._items.close()
 
 
-def iterate(portal: Portal, pages: AsyncGenerator[Sequence[Thing], None]) -> Iterator[Thing]:
+def iterate[Thing](portal: Portal, pages: AsyncGenerator[Sequence[Thing]]) -> Iterator[Thing]:
     """Iterate over the items of an async generator of pages, in a blocking `for`."""
     # Another thread may close it while an interrupted read ends, and a running one can't be closed.
     reading = asyncio.Lock()
@@ -772,7 +771,7 @@ def iterate(portal: Portal, pages: AsyncGenerator[Sequence[Thing], None]) -> Ite
         async with reading:
             await pages.aclose()
 
-    def items() -> Generator[Thing, None, None]:
+    def items() -> Generator[Thing]:
         try:
             while (page := portal.call(next_page)) is not None:
                 yield from page

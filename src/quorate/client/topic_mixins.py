@@ -9,7 +9,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self
 
 from quorate.client.direct import DirectCalls, call_directly
 from quorate.client.portal import Portal, WholeOrError
@@ -28,8 +28,6 @@ from quorate.streams.client.producer import Producer
 from quorate.streams.client.sender import Outgoing, Position
 from quorate.streams.client.topic import Compression, Topic
 from quorate.streams.client.values import Value
-
-Item = TypeVar("Item")
 
 
 @not_picklable
@@ -204,9 +202,9 @@ class TopicBody(DirectCalls[Topic[Value]], Generic[Value]):
         source = getattr(database, "_wrapped", database)
         self._portal.call(lambda: self._wrapped.follow(source, table, wait=wait, timeout=timeout))
 
-    def _consumed(
+    def _consumed[Item](
         self, wanted: Subscription, size: int, take: Callable[[Consumer], Iterable[Item]]
-    ) -> Generator[Item, None, None]:
+    ) -> Generator[Item]:
         portal = self._portal
 
         async def begin() -> Consumer:

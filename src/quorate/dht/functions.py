@@ -156,7 +156,7 @@ class Functions:
             return error
         return None
 
-    def run(self, path: str, work: Callable[[Function], Thing], done: Done[Thing]) -> None:
+    def run[Thing](self, path: str, work: Callable[[Function], Thing], done: Done[Thing]) -> None:
         """Run `work(function)` in the thread, then call `done` with its result or the error."""
         try:
             function = self._find(path)

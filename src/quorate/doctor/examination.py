@@ -58,7 +58,7 @@ def _id_without_data(config: NodeConfig) -> int | None:
         identity = load_identity(files, directory)
         if identity is not None:
             return None if files.list(f"{directory}/{WAL}") else identity.node_id
-    except (OSError, ConfigurationError):
+    except OSError, ConfigurationError:
         return None  # `examine_disk` reports a directory that can't be read
     return next((each.id for each in config.members if each.name == config.name), 0)
 

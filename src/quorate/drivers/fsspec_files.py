@@ -7,7 +7,7 @@ import io
 import os
 from collections.abc import Callable, Coroutine
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from fsspec.asyn import sync
 from fsspec.spec import AbstractBufferedFile
@@ -18,8 +18,6 @@ from quorate.files.client.writers import FileWriter
 from quorate.files.entries import SPECIAL
 from quorate.files.file_objects import Caller
 
-Result = TypeVar("Result")
-
 
 class LoopCaller(Caller):
     """Runs async code on the event loop of a file system, for other threads."""
@@ -28,7 +26,7 @@ class LoopCaller(Caller):
         self._loop = loop
         self._process = os.getpid()
 
-    def call(self, function: Callable[[], Coroutine[Any, Any, Result]], /) -> Result:
+    def call[Result](self, function: Callable[[], Coroutine[Any, Any, Result]], /) -> Result:
         """Run a function there, and wait for its result."""
         if self._process != os.getpid():
             raise InvalidRequest("this file was opened before a fork: open it in this process")

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from types import ModuleType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import quote
 
 import quorate.drivers.dbapi
@@ -47,7 +47,6 @@ except ModuleNotFoundError as _missing:
         name=_missing.name,
     ) from _missing
 
-Result = TypeVar("Result")
 LEVELS: Final = ("READ COMMITTED", "SERIALIZABLE", "AUTOCOMMIT")
 """The isolation levels. Serializable transactions run one by one."""
 ARGUMENTS: Final[dict[str, Callable[[str], object]]] = {
@@ -249,7 +248,7 @@ class AwaitingLink(ThreadLink):
         super().__init__(url, **named)
         self._loop = self._portal.run(asyncio.get_running_loop)
 
-    def call(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    def call[Result](self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Call a function, let SQLAlchemy await its coroutine, and return the result."""
         if not self._portal.is_open:
             return super().call(function)  # which says why
@@ -332,7 +331,7 @@ class LoopLink(Link):
         self.connection = DatabaseConnection(self._client.database(url.name), timeout=timeout)
         self.store = self._client.store
 
-    def call(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    def call[Result](self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Call a function, let SQLAlchemy await its coroutine, and return the result."""
         return await_only(function())
 
@@ -393,7 +392,7 @@ class AsyncConnection(Connection):
         """Return a cursor."""
         return super().cursor(factory)
 
-    def run_async(self, function: Callable[[AsyncConnection], Awaitable[Result]]) -> Result:
+    def run_async[Result](self, function: Callable[[AsyncConnection], Awaitable[Result]]) -> Result:
         """Await what a function returns, as the connections of SQLAlchemy's async drivers do."""
         return await_only(function(self))
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from quorate.errors import InvalidRequest, LeaseNotFound, QuorateError
 from quorate.kv.commands import (
@@ -64,8 +64,6 @@ TAKE_BYTES: Final = 1024 * 1024
 NANOSECOND: Final = 1e-9
 _SHORTEST_DELAY: Final = 0.001
 _SWEEP: Final = 1024
-
-Answer = TypeVar("Answer")
 
 
 class Wakeable(Protocol):
@@ -383,7 +381,7 @@ class MemoryStore:
             raise error_of(found)
         return found
 
-    def _write(self, command: Command, answer: type[Answer]) -> Answer:
+    def _write[Answer](self, command: Command, answer: type[Answer]) -> Answer:
         outcome = self._space().execute(command)
         assert isinstance(outcome, answer)
         return outcome

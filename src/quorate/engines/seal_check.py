@@ -11,7 +11,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.engines.resumable_watch import ResumableWatch
 from quorate.errors import (
@@ -31,8 +31,6 @@ FRESH_SECONDS: Final = 2.0
 VALID_SECONDS: Final = 4.0
 WATCHED_SECONDS: Final = 10.0
 """How often a client that only watches reads the record."""
-
-Result = TypeVar("Result")
 
 
 class SealCheck:
@@ -61,7 +59,7 @@ class SealCheck:
         if self._record.successor and (refusal := self._record.refusal(writes=writes)):
             raise refusal
 
-    async def write(self, command: object, send: Callable[[], Awaitable[Result]]) -> Result:
+    async def write[Result](self, command: object, send: Callable[[], Awaitable[Result]]) -> Result:
         """Send a command unless the store is sealed. Raises like `before`, and OutcomeUnknown."""
         if changes_only_ownership(command):
             try:

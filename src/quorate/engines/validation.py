@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -17,13 +17,11 @@ from quorate.store.types import Commit, Delete, DeleteRange, Get, Put, WatchRequ
 ORDER_DIGITS: Final = 16
 """The length of the number at the end of an enqueued key."""
 
-Struct = TypeVar("Struct", bound=msgspec.Struct)
-Request = TypeVar("Request", bound=Get | Put | Delete | DeleteRange | Commit | Enqueue)
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-def retyped(request: Struct, kind: type[Struct]) -> Struct:
+def retyped[Struct: msgspec.Struct](request: Struct, kind: type[Struct]) -> Struct:
     """Return a request as a node would decode it. Raises InvalidRequest for a wrong type in it."""
     try:
         return msgspec.msgpack.decode(_encode(request), type=kind)
@@ -31,7 +29,9 @@ def retyped(request: Struct, kind: type[Struct]) -> Struct:
         raise InvalidRequest(f"the request can't be encoded: {error}") from error
 
 
-def check_request(request: Request, limits: Limits) -> Request:
+def check_request[Request: Get | Put | Delete | DeleteRange | Commit | Enqueue](
+    request: Request, limits: Limits
+) -> Request:
     """Return a request as a node would decode it, if a node would take its shape and its size.
 
     Raises InvalidRequest or LimitExceeded.

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, MutableMapping
-from typing import Any, Final, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Protocol, TypeAlias
 from urllib.parse import quote, unquote
 
 import msgspec
@@ -52,10 +52,6 @@ class Request(Protocol):
         """The request's headers."""
 
 
-AnyRequest = TypeVar("AnyRequest", bound=Request)
-Response = TypeVar("Response")
-
-
 def fencing_headers(held: Held) -> dict[str, str]:
     """Return the headers with the fencing token, which a protected service checks.
 
@@ -65,7 +61,7 @@ def fencing_headers(held: Held) -> dict[str, str]:
     return {TOKEN_HEADER: str(held.token), RESOURCE_HEADER: quote(held.name)}
 
 
-def fencing_auth(held: Held) -> Callable[[AnyRequest], AnyRequest]:
+def fencing_auth[AnyRequest: Request](held: Held) -> Callable[[AnyRequest], AnyRequest]:
     """Return an `auth` for requests and httpx (both clients) that adds the headers to each request.
 
     If the lock may be lost, the request raises LockLost and is not sent.
@@ -78,7 +74,7 @@ def fencing_auth(held: Held) -> Callable[[AnyRequest], AnyRequest]:
     return sign
 
 
-def fencing_client_middleware(
+def fencing_client_middleware[AnyRequest: Request, Response](
     held: Held,
 ) -> Callable[[AnyRequest, Callable[[AnyRequest], Awaitable[Response]]], Awaitable[Response]]:
     """Return a middleware for aiohttp's ClientSession (3.12 or later) that adds the headers.

@@ -148,7 +148,7 @@ class ClusterPath(NamedTuple):
         """Return what is there."""
         try:
             return (await self.files.info(self.path)).kind
-        except (PathMissing, PathNotDirectory):
+        except PathMissing, PathNotDirectory:
             return None
 
     async def items(self) -> list[Item]:

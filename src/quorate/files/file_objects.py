@@ -17,7 +17,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from quorate.errors import InvalidRequest, PathExists, PathIsDirectory, QuorateError, Unavailable
 from quorate.files.client.editor import FileEditor
@@ -28,7 +28,6 @@ from quorate.files.client.writers import FileWriter
 from quorate.files.entries import BLOCK_BYTES, Kind, parse_path
 from quorate.files.requests import PIECE_BYTES
 
-Result = TypeVar("Result")
 LEAVING: Final = dis.opmap.get("WITH_EXCEPT_START", -1)
 """The instruction with which Python ends a `with` after an error."""
 AWAITING: Final = dis.opmap.get("GET_AWAITABLE", -1)
@@ -46,7 +45,7 @@ class _NoSuchPlaceError(OSError, ValueError):
 class Caller(Protocol):
     """Runs the client's async code for other threads."""
 
-    def call(self, function: Callable[[], Coroutine[Any, Any, Result]], /) -> Result:
+    def call[Result](self, function: Callable[[], Coroutine[Any, Any, Result]], /) -> Result:
         """Run a function on the client's event loop, and wait for its result."""
 
     def post(self, function: Callable[[], object], /) -> None:
@@ -75,7 +74,7 @@ def buffered_editor(
     return _buffered(_Writes, raw, PIECE_BYTES)
 
 
-def _buffered(kind: Callable[[Any, int], Result], raw: io.RawIOBase, size: int) -> Result:
+def _buffered[Result](kind: Callable[[Any, int], Result], raw: io.RawIOBase, size: int) -> Result:
     """Put a buffer around a file. That drops any exception of `tell`, so no Python code answers."""
     setattr(raw, "tell", raw.tell().__int__)  # noqa: B010  it hides a method
     file = kind(raw, size)
@@ -157,7 +156,7 @@ def _without_gaps(read: Callable[..., Any]) -> Any:
             raise _cut_short(self.name)
         try:
             return read(self, argument)
-        except (QuorateError, TypeError, ValueError):
+        except QuorateError, TypeError, ValueError:
             raise
         except BaseException:
             self.is_cut = True
@@ -206,7 +205,7 @@ class TextWriter(_DiscardingExit, TextReader):
         """Write text, and return its length."""
         try:
             return super().write(text)
-        except (TypeError, ValueError):  # it has refused the text, and dropped nothing
+        except TypeError, ValueError:  # it has refused the text, and dropped nothing
             raise
         except BaseException as error:
             _output_of(self).note_failure(error)
@@ -296,7 +295,7 @@ class _Input(io.RawIOBase):
         view[: len(data)] = data
         return len(data)
 
-    def _reading(self, read: Callable[[Any], Result], argument: object) -> Result:
+    def _reading[Result](self, read: Callable[[Any], Result], argument: object) -> Result:
         if self._is_cut:
             raise _cut_short(self.name)
         try:

@@ -20,7 +20,7 @@ OnCopied: TypeAlias = Callable[[int], Any]
 """Gets the size of each part that was copied."""
 
 
-async def parts_of(path: Path) -> AsyncGenerator[bytes, None]:
+async def parts_of(path: Path) -> AsyncGenerator[bytes]:
     """Iterate over the bytes of a file of this machine."""
     file = await asyncio.to_thread(path.open, "rb")
     with file:
@@ -28,7 +28,7 @@ async def parts_of(path: Path) -> AsyncGenerator[bytes, None]:
             yield part
 
 
-async def send(parts: AsyncGenerator[bytes, None], writer: FileWriter, on_copied: OnCopied) -> None:
+async def send(parts: AsyncGenerator[bytes], writer: FileWriter, on_copied: OnCopied) -> None:
     """Write all parts. The caller publishes the file."""
     async with aclosing(parts):
         async for part in parts:

@@ -130,7 +130,7 @@ def spread(whole: Usage) -> Mapping[int, Usage]:
     return {place: share(whole, place) for place in range(PLACES)}
 
 
-EntriesIn: TypeAlias = Callable[[bytes], AsyncGenerator[Entry, None]]
+EntriesIn: TypeAlias = Callable[[bytes], AsyncGenerator[Entry]]
 """Iterates over what is directly in a directory, by its id. All is as it was at one moment."""
 
 

@@ -155,7 +155,7 @@ class Takeover:
                     rivals[url] = rival
             except (Unauthenticated, PermissionDenied) as error:
                 raise _still_in_use(url, f" (it says: {error})") from None
-            except (Unavailable, OutcomeUnknown, StorageError, ConfigurationError):
+            except Unavailable, OutcomeUnknown, StorageError, ConfigurationError:
                 if url in named:
                     raise
                 notes.append(f"{url} does not answer. If it comes back, run `{TAKE} --from` on it")

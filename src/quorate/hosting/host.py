@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from quorate.hosting.cluster_time import ClusterTime
 from quorate.hosting.damage import DamageLog
@@ -25,9 +25,6 @@ from quorate.store.credentials import Credentials
 
 STORE_GROUP: Final = 1
 """The number of the store's group in the log, and in messages."""
-
-
-TuningT = TypeVar("TuningT")
 
 
 class Mailbox(Protocol):
@@ -56,7 +53,7 @@ class Settings:
     tunings: Sequence[object]
     """Those that belong to one service."""
 
-    def tuning(self, kind: type[TuningT]) -> TuningT:
+    def tuning[TuningT](self, kind: type[TuningT]) -> TuningT:
         """Return a service's own constants."""
         return next(each for each in self.tunings if isinstance(each, kind))
 

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from quorate.runtime.concurrency.tasks import wait_for_one
 
 CHECKS: Final = 4
 """How often within its patience a wait for an answer looks at the link."""
-
-Answer = TypeVar("Answer")
 
 
 class IsMoving(Protocol):
@@ -41,7 +39,7 @@ class Peers:
         """Returns the seconds that a small message to a node and its answer take; 0 if unknown."""
         self._denying: set[int] = set()
 
-    async def bulk_answer(
+    async def bulk_answer[Answer](
         self, node: int, answer: asyncio.Future[Answer], seconds: float
     ) -> Answer | None:
         """Wait for an answer on the recovery link. Return None once that is still for `seconds`."""

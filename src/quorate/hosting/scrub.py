@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.runtime.ports import Clock
 
@@ -19,10 +19,8 @@ INTERVAL_SECONDS: Final = 24 * 3600.0
 PAUSE: Final = 4
 """After each piece, a scrub rests for this many times as long as the piece took."""
 
-Result = TypeVar("Result")
 
-
-async def paced(piece: Awaitable[Result]) -> Result:
+async def paced[Result](piece: Awaitable[Result]) -> Result:
     """Await one piece of a scrub, which reads about a megabyte, and then rest."""
     now = asyncio.get_running_loop().time
     begun = now()

@@ -48,6 +48,6 @@ def deleted_by_entry(envelopes: Iterable[Envelope], state: State) -> int:
         if may_delete_many(envelope.body):
             try:
                 count += deleted_by(decode_commands(envelope.body), state)
-            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
                 continue  # the machine refuses it
     return count

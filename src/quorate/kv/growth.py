@@ -50,7 +50,7 @@ class Allowance:
         """
         try:
             commands = decode_commands(body)
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except msgspec.MsgspecError, ValueError, RecursionError:
             return False
         written = added = 0
         for when, steps in _branches(commands):

@@ -552,12 +552,14 @@ class KeyIndex:
     def ascending(self, start: bytes, end: bytes) -> Iterator[bytes]:
         """Iterate over the keys in [start, end) upwards. The index must not change meanwhile."""
         self._merge_pending()
-        return iter(self._sorted.irange(start, end or None, (True, False)))
+        keys: Iterable[bytes] = self._sorted.irange(start, end or None, (True, False))
+        return iter(keys)
 
     def descending(self, start: bytes, end: bytes) -> Iterator[bytes]:
         """Iterate over the keys in [start, end) downwards. The index must not change meanwhile."""
         self._merge_pending()
-        return iter(self._sorted.irange(start, end or None, (True, False), reverse=True))
+        keys: Iterable[bytes] = self._sorted.irange(start, end or None, (True, False), reverse=True)
+        return iter(keys)
 
     def next_keys(self, after: bytes | None, limit: int) -> list[bytes]:
         """Return up to `limit` keys above `after` (None: from the first)."""

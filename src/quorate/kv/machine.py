@@ -355,7 +355,7 @@ class KeyValueMachine:
     def _commands_in(self, envelope: Envelope) -> list[Command] | Refusal:
         try:
             commands = decode_commands(envelope.body)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return MALFORMED
         allowed = self._client_commands if envelope.principal else self._commands
         depth_limit = self._limits.commit_depth

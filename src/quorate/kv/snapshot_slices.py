@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.kv.history import History
 from quorate.store.types import KeyValue
@@ -12,8 +12,6 @@ SLICE_BYTES: Final = 256 * 1024
 _KEYS_PER_SCAN: Final = 512
 _CHANGES_PER_SCAN: Final = 512
 RECORD_BYTES: Final = 64
-
-Item = TypeVar("Item")
 
 
 def versions_at(history: History, compact_revision: int) -> Iterator[KeyValue]:
@@ -44,7 +42,7 @@ def changes_since(history: History, after: int, last: int) -> Iterator[KeyValue]
         revision = changes[-1].mod_revision + 1
 
 
-def sliced(items: Iterator[Item], size_of: Callable[[Item], int]) -> Iterator[list[Item]]:
+def sliced[Item](items: Iterator[Item], size_of: Callable[[Item], int]) -> Iterator[list[Item]]:
     """Gather items in lists of about `SLICE_BYTES`."""
     gathered: list[Item] = []
     size = 0

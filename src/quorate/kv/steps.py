@@ -11,7 +11,6 @@ from itertools import islice
 from typing import TypeAlias, TypeVar
 
 Item = TypeVar("Item")
-Name = TypeVar("Name", str, bytes)
 Steps: TypeAlias = Generator[None, None, Item]
 
 STEP_ITEMS = 5_000
@@ -24,14 +23,14 @@ def is_large(count: int) -> bool:
     return count > STEPS_AT_ONCE * STEP_ITEMS
 
 
-def slices(items: Iterable[Item]) -> Iterator[list[Item]]:
+def slices[Item](items: Iterable[Item]) -> Iterator[list[Item]]:
     """Iterate over the items of each step."""
     rest = iter(items)
     while some := list(islice(rest, STEP_ITEMS)):
         yield some
 
 
-def listed(items: Iterable[Item]) -> Steps[list[Item]]:
+def listed[Item](items: Iterable[Item]) -> Steps[list[Item]]:
     """Return the items in a list."""
     found: list[Item] = []
     for some in slices(items):
@@ -40,7 +39,7 @@ def listed(items: Iterable[Item]) -> Steps[list[Item]]:
     return found
 
 
-def in_order(names: Iterable[Name]) -> Steps[list[Name]]:
+def in_order[Name: (str, bytes)](names: Iterable[Name]) -> Steps[list[Name]]:
     """Return the names in a sorted list."""
     runs = []
     for some in slices(names):
@@ -49,7 +48,7 @@ def in_order(names: Iterable[Name]) -> Steps[list[Name]]:
     return (yield from listed(merge(*runs)))
 
 
-def at_once(steps: Steps[Item]) -> Item:
+def at_once[Item](steps: Steps[Item]) -> Item:
     """Do all steps, and return their result."""
     try:
         while True:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from typing import TypeVar
 
 from quorate.errors import ConfigurationError
 from quorate.hosting.cluster_time import ClusterTime
@@ -42,7 +41,6 @@ from quorate.store.port import Limits
 
 __all__ = ["VERSION", "Node"]
 
-ServiceT = TypeVar("ServiceT", bound=Service)
 
 logger = logging.getLogger("quorate.node")
 
@@ -200,7 +198,7 @@ class Node:
         """The replicated state. Don't change it."""
         return self._store.machine
 
-    def service(self, kind: type[ServiceT]) -> ServiceT:
+    def service[ServiceT: Service](self, kind: type[ServiceT]) -> ServiceT:
         """Return one of the node's services."""
         return next(each for each in self._parts.services if isinstance(each, kind))
 

@@ -63,5 +63,5 @@ def directory_error(directory: str, error: OSError) -> OSError:
 def _user() -> str:
     try:
         return getpass.getuser()
-    except (KeyError, OSError):  # a container's user may have no name
+    except KeyError, OSError:  # a container's user may have no name
         return str(os.getuid())

@@ -8,11 +8,9 @@ import sys
 import threading
 import time
 from collections.abc import Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorate.platforms.signals import CHECK_SECONDS
-
-Result = TypeVar("Result")
 
 SELECT_MAX: Final = 512
 """How many sockets one `select` takes on Windows (FD_SETSIZE in CPython's selectmodule.c)."""
@@ -30,7 +28,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     return loop
 
 
-def run(main: Coroutine[Any, Any, Result]) -> Result:
+def run[Result](main: Coroutine[Any, Any, Result]) -> Result:
     """Do as `asyncio.run`, on a `new_event_loop`."""
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(main)

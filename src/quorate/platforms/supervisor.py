@@ -115,7 +115,7 @@ class Family:
         time.sleep(max(self.listed_at + POLL_SECONDS - time.monotonic(), 0))
         try:
             table = subprocess.run(PS, capture_output=True, check=True, env={}).stdout  # noqa: S603  a constant
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             return self._without_ps()
         finally:
             self.listed_at = time.monotonic()

@@ -12,16 +12,15 @@ import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from quorate.platforms import forks
 from quorate.platforms.loops import new_event_loop
 
-Result = TypeVar("Result")
 Callback = Callable[[], object]
 
 
-async def on_watching_loop(work: Coroutine[Any, Any, Result]) -> Result:
+async def on_watching_loop[Result](work: Coroutine[Any, Any, Result]) -> Result:
     """Run a coroutine that needs `add_reader`: on the running loop, if that has it."""
     if _can_watch(asyncio.get_running_loop()):
         return await work

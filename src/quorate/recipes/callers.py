@@ -19,14 +19,13 @@ from concurrent.futures import Future
 from contextvars import ContextVar
 from inspect import markcoroutinefunction
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 from weakref import ReferenceType, ref
 
 from quorate.runtime.concurrency.tasks import current_owner, in_the_name_of
 
 Caller: TypeAlias = ReferenceType[Any]
 """The reference is weak, since a task keeps its result, which may be the hold."""
-Class = TypeVar("Class", bound=type)
 
 
 class _ThreadInContext:
@@ -105,7 +104,7 @@ def in_same_thread(one: Caller, other: Caller) -> bool:
     return thread is not None and thread is getattr(other(), "thread", None)
 
 
-def knows_callers(*names: str) -> Callable[[Class], Class]:
+def knows_callers[Class: type](*names: str) -> Callable[[Class], Class]:
     """Let these async methods of a class know which task called them.
 
     `wait_for(lock.acquire())` and `shield(lock.release())` may run them in a new task.

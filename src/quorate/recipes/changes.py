@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import TypeVar
 
 import msgspec
 
@@ -12,8 +11,6 @@ from quorate.errors import Compacted, LockTimeout, WaitTimeout
 from quorate.store.optional import read_page
 from quorate.store.port import Store
 from quorate.store.types import KeyValue, Range, WatchRequest
-
-Result = TypeVar("Result")
 
 
 async def read_key(store: Store, key: bytes) -> tuple[KeyValue | None, int]:
@@ -36,7 +33,7 @@ async def read_range(store: Store, query: Range) -> tuple[list[KeyValue], int]:
     return items, revision
 
 
-async def in_time(
+async def in_time[Result](
     waiting: Awaitable[Result],
     until: float | None,
     what: str,

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from functools import wraps
 from types import TracebackType
-from typing import Any, ClassVar, Final, NamedTuple, TypeVar, cast
+from typing import Any, ClassVar, Final, NamedTuple, cast
 
 import msgspec
 
@@ -72,8 +72,6 @@ PAGE: Final = 4096
 _FOREIGN: Final = re.compile(rb"[0-9a-f]+[g-z]|[^/]*/")
 """A beginning that no key of a lock has below its name, such as a directory."""
 
-Result = TypeVar("Result")
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 logger: logging.Logger = logging.getLogger("quorate.client")
 
@@ -260,7 +258,7 @@ class Claim(abc.ABC):
         own = None if block is None else block.state
         await self._holders.end(own, asking_task(), error, strict=self._holders.is_reentrant)
 
-    def __call__(self, function: Function) -> Function:
+    def __call__[Function: Callable[..., Any]](self, function: Function) -> Function:
         """Decorate an async function, so that each call holds the lock."""
         if not inspect.iscoroutinefunction(function):
             raise InvalidRequest(
@@ -374,7 +372,7 @@ class Claim(abc.ABC):
                 self._title,
             )
 
-    async def _answer_of(self, request: Awaitable[Result], until: float | None) -> Result:
+    async def _answer_of[Result](self, request: Awaitable[Result], until: float | None) -> Result:
         """Wait for a request, also if that takes a bit longer than the caller wants to wait.
 
         Only its answer tells if the lock is free. Raises Unavailable if there is none.
@@ -390,7 +388,7 @@ class Claim(abc.ABC):
                 f"the store did not answer in time, so it is unknown who holds {self._title}"
             ) from error
 
-    async def _in_time(self, waiting: Awaitable[Result], until: float | None) -> Result:
+    async def _in_time[Result](self, waiting: Awaitable[Result], until: float | None) -> Result:
         """Wait for other holders. Raises LockTimeout."""
         return await in_time(waiting, until, f"{self._title} was not free", LockTimeout)
 

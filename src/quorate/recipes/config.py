@@ -84,7 +84,7 @@ class Config(Generic[Value]):
         past = await self.at(revision)
         return Version(past.value, await self.set(past.value))
 
-    def watch(self, *, timeout: float | None = None) -> AsyncGenerator[Version[Value], None]:
+    def watch(self, *, timeout: float | None = None) -> AsyncGenerator[Version[Value]]:
         """Iterate over the current version, and then each new one.
 
         If versions follow each other quickly, some may be skipped, but never the latest. A loop
@@ -94,11 +94,11 @@ class Config(Generic[Value]):
         return Changes(singly(self._changes()), timeout)
 
     @deprecated("use watch", category=None)
-    def changes(self, *, timeout: float | None = None) -> AsyncGenerator[Version[Value], None]:
+    def changes(self, *, timeout: float | None = None) -> AsyncGenerator[Version[Value]]:
         """Call `watch`."""
         return self.watch(timeout=timeout)
 
-    async def _changes(self) -> AsyncGenerator[Version[Value], None]:
+    async def _changes(self) -> AsyncGenerator[Version[Value]]:
         told = -1
         while True:
             found, revision = await read_key(self._store, self._key)

@@ -72,7 +72,7 @@ class Election(Lock):
             raise LockLost(f"{self._name!r} may have another leader now: stop leading")
         self._value = text
 
-    def observe(self, *, timeout: float | None = None) -> AsyncGenerator[Leader | None, None]:
+    def observe(self, *, timeout: float | None = None) -> AsyncGenerator[Leader | None]:
         """Iterate over the current leader, and then each new one, or None while there is none.
 
         If leaders change quickly, some may be skipped, but never the latest. A loop ends after
@@ -80,7 +80,7 @@ class Election(Lock):
         """
         return Changes(singly(self._observe()), timeout)
 
-    async def _observe(self) -> AsyncGenerator[Leader | None, None]:
+    async def _observe(self) -> AsyncGenerator[Leader | None]:
         told: Leader | None = None
         first = True
         while True:

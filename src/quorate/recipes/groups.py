@@ -171,7 +171,7 @@ class Group:
         found, _ = await self._read()
         return [self._member(item) for item in found]
 
-    def watch(self, *, timeout: float | None = None) -> AsyncGenerator[MemberChange, None]:
+    def watch(self, *, timeout: float | None = None) -> AsyncGenerator[MemberChange]:
         """Iterate over all current members as joined, and then each change.
 
         A loop ends after `timeout` seconds without a change, and the next loop resumes where it
@@ -180,11 +180,11 @@ class Group:
         return Changes(singly(self._changes({})), timeout)
 
     @deprecated("use watch", category=None)
-    def changes(self, *, timeout: float | None = None) -> AsyncGenerator[MemberChange, None]:
+    def changes(self, *, timeout: float | None = None) -> AsyncGenerator[MemberChange]:
         """Call `watch`."""
         return self.watch(timeout=timeout)
 
-    async def _changes(self, known: dict[bytes, bytes]) -> AsyncGenerator[MemberChange, None]:
+    async def _changes(self, known: dict[bytes, bytes]) -> AsyncGenerator[MemberChange]:
         """Yield the differences from `known` (data by key), and then each change."""
         while True:
             found, revision = await self._read()

@@ -370,7 +370,7 @@ class LeaseKeeper:
                 ttl = await self._store.keep_alive(lease.id)
         except LeaseNotFound:
             lease.lost.set()
-        except (QuorateError, TimeoutError):
+        except QuorateError, TimeoutError:
             return RETRY_SECONDS
         else:
             # After a blocked loop, holders may have seen the loss already, and it stays one.
@@ -391,7 +391,7 @@ class LeaseKeeper:
             # Not longer, or the next renewal would be late.
             async with asyncio.timeout(min(lease.remaining, lease.ttl * MARGIN)):
                 status = await self._store.time_to_live(lease.id)
-        except (QuorateError, TimeoutError):
+        except QuorateError, TimeoutError:
             return False
         return not status.keys and lease.asked_at == asked_at
 

@@ -16,7 +16,7 @@ import logging
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager
-from typing import Annotated, Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Annotated, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -35,7 +35,6 @@ from quorate.runtime.ports import Clock, Randomness
 from quorate.store.arguments import checked
 
 Check: TypeAlias = Callable[[], Awaitable[bool] | bool]
-Result = TypeVar("Result")
 
 CHECK: Final = "register(): check"
 CHECK_SECONDS: Final = 5.0
@@ -104,7 +103,7 @@ class Registry:
         found = (instance_of(*member) for member in await self._group.members())
         return [instance for instance in found if instance is not None]
 
-    def watch(self, *, timeout: float | None = None) -> AsyncGenerator[InstanceChange, None]:
+    def watch(self, *, timeout: float | None = None) -> AsyncGenerator[InstanceChange]:
         """Iterate over all current instances as joined, and then each change.
 
         A loop ends after `timeout` seconds without a change, and the next loop resumes where it
@@ -113,11 +112,11 @@ class Registry:
         return Changes(singly(self._changes()), timeout)
 
     @deprecated("use watch", category=None)
-    def changes(self, *, timeout: float | None = None) -> AsyncGenerator[InstanceChange, None]:
+    def changes(self, *, timeout: float | None = None) -> AsyncGenerator[InstanceChange]:
         """Call `watch`."""
         return self.watch(timeout=timeout)
 
-    async def _changes(self) -> AsyncGenerator[InstanceChange, None]:
+    async def _changes(self) -> AsyncGenerator[InstanceChange]:
         table = InstanceTable()
         async for change in self._group.watch():
             meant = table.take(change)
@@ -239,7 +238,7 @@ def instance_of(identifier: str, data: bytes) -> Instance | None:
     """Return the instance for a member's data, or None if it is not a valid document."""
     try:
         return msgspec.json.decode(data, type=Document).instance(identifier)
-    except (msgspec.MsgspecError, InvalidRequest, UnicodeDecodeError):
+    except msgspec.MsgspecError, InvalidRequest, UnicodeDecodeError:
         return None
 
 
@@ -558,6 +557,6 @@ class KeptRegistration:
                     return None
             await asyncio.sleep(RETRY_SECONDS)
 
-    async def _uncancelled(self, work: Coroutine[Any, Any, Result]) -> Result:
+    async def _uncancelled[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         """Wait for the work. If the caller is cancelled, the work continues."""
         return await self._scope.wait(self._scope.spawn(work, name="registry-request"))

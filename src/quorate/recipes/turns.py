@@ -7,7 +7,7 @@ import itertools
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from quorate.errors import OutcomeUnknown, Unavailable
@@ -17,8 +17,6 @@ LOSSES_MIN: Final = 100
 """So often a conditional change is tried, however slow the store is."""
 QUEUED_MAX: Final = 32
 """So many tasks of one client wait for a shared lock in the store. Each follows all others."""
-
-Result = TypeVar("Result")
 
 
 class BucketRead(NamedTuple):
@@ -96,7 +94,9 @@ class LocalTurns:
                 return
         del self._waiting[key]
 
-    async def win(self, key: bytes, attempt: Callable[[], Awaitable[Result | None]]) -> Result:
+    async def win[Result](
+        self, key: bytes, attempt: Callable[[], Awaitable[Result | None]]
+    ) -> Result:
         """Repeat a conditional change of a key until it returns something.
 
         Tasks that have lost take turns: else each change would make all the others try again.
@@ -115,7 +115,9 @@ class LocalTurns:
         finally:
             self.exit(key)
 
-    async def _repeat(self, key: bytes, attempt: Callable[[], Awaitable[Result | None]]) -> Result:
+    async def _repeat[Result](
+        self, key: bytes, attempt: Callable[[], Awaitable[Result | None]]
+    ) -> Result:
         began, losses = asyncio.get_running_loop().time(), 0
         while (result := await attempt()) is None:
             losses += 1

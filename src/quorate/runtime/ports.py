@@ -11,9 +11,8 @@ import errno
 import ssl
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
-Result = TypeVar("Result")
 Done: TypeAlias = Callable[[Any, BaseException | None], None]
 """Called with the result of background work, or with its exception."""
 
@@ -206,7 +205,7 @@ class Background(Protocol):
         """
         self.start(done, file.sync)
 
-    async def run(self, function: Callable[..., Result], *arguments: object) -> Result:
+    async def run[Result](self, function: Callable[..., Result], *arguments: object) -> Result:
         """Run `function(*arguments)`, and return its result or raise its exception."""
         outcome: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
 

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from quorate.store.types import KeyValue
-
-Log = TypeVar("Log")
 
 
 class Violation(msgspec.Struct, frozen=True):
@@ -144,7 +142,7 @@ class RunHistory:
         self.violations: list[Violation] = []
         self._logs: dict[type, list[Any]] = {}
 
-    def logs(self, kind: type[Log]) -> list[Log]:
+    def logs[Log](self, kind: type[Log]) -> list[Log]:
         """Return the list of all records of a type that a mix defines for its own workloads."""
         return self._logs.setdefault(kind, [])
 

@@ -12,12 +12,10 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context, copy_context
 from random import Random
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from quorate.simulation.disk import PowerLost
 from quorate.simulation.scheduler import MICROSECOND, SECOND, Scheduler
-
-Result = TypeVar("Result")
 
 
 class _Handle:
@@ -122,7 +120,9 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         if not self._turn:
             self._run_turn()
 
-    def start(self, coroutine: Coroutine[Any, Any, Result], name: str) -> asyncio.Task[Result]:
+    def start[Result](
+        self, coroutine: Coroutine[Any, Any, Result], name: str
+    ) -> asyncio.Task[Result]:
         """Start a task; called from outside the process."""
         self._coroutines.append(coroutine)
         return asyncio.Task(coroutine, loop=self, name=name)
@@ -142,7 +142,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
             # (mypyc 2.4). What cleans up finds no running loop, and a disk without power.
             try:  # noqa: SIM105  `suppress` costs three calls for each of a thousand tasks
                 coroutine.close()
-            except (RuntimeError, AttributeError, PowerLost):
+            except RuntimeError, AttributeError, PowerLost:
                 pass
 
     def _schedule_turn(self, delay: int) -> None:
@@ -245,7 +245,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         """Return a future of this loop."""
         return asyncio.Future(loop=self)
 
-    def create_task(
+    def create_task[Result](
         self,
         coro: Coroutine[Any, Any, Result],
         *,

@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from quorate.runtime.ports import Background, Done, Ports
 from quorate.simulation.disk import PowerLost, VirtualFiles
@@ -19,7 +19,6 @@ from quorate.simulation.network import Host, VirtualDatagrams, VirtualNetwork
 from quorate.simulation.scheduler import MICROSECOND, SECOND, Scheduler
 from quorate.simulation.table import VirtualTable
 
-Result = TypeVar("Result")
 WALL_EPOCH_NS = 1_800_000_000 * SECOND
 
 
@@ -167,7 +166,7 @@ class Process:
         """Whether the process runs."""
         return self.loop.alive
 
-    def start(self, coroutine: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
+    def start[Result](self, coroutine: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
         """Start a task in the process."""
         task = self.loop.start(coroutine, self.name)
         self.tasks.append(task)

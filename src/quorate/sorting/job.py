@@ -163,7 +163,7 @@ class SortJob(msgspec.Struct, kw_only=True):
                 raise type(error)(message) from error
             except OSError as error:
                 raise storage_error(error) from error
-            except (KeyboardInterrupt, StoppedError):
+            except KeyboardInterrupt, StoppedError:
                 kept = self.resume
                 raise
             finally:

@@ -15,7 +15,7 @@ import operator
 import types
 import typing
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from quorate.errors import InvalidRequest
 from quorate.platforms import forks
@@ -23,13 +23,11 @@ from quorate.runtime.interpreter import signatures
 from quorate.runtime.interpreter.process_bound import not_picklable
 from quorate.store.call_check import CallCheck, Parameter
 
-Class = TypeVar("Class", bound=type)
-Method = TypeVar("Method", bound=Callable[..., Any])
 Check = Callable[[Any], bool]
 ParametersOf = Callable[[types.FunctionType], list[Parameter]]
 
 
-def checked(cls: Class) -> Class:
+def checked[Class: type](cls: Class) -> Class:
     """Let the public methods of a class raise InvalidRequest.
 
     They do so for arguments that don't fit their annotations, and if the client that `_store`
@@ -38,12 +36,12 @@ def checked(cls: Class) -> Class:
     return _with_checks(cls, _parameters_of)
 
 
-def kept_in_process(cls: Class) -> Class:
+def kept_in_process[Class: type](cls: Class) -> Class:
     """Do the same as `checked`, but take any arguments."""
     return _with_checks(cls, lambda _: [])
 
 
-def _with_checks(cls: Class, parameters_of: ParametersOf) -> Class:
+def _with_checks[Class: type](cls: Class, parameters_of: ParametersOf) -> Class:
     for name, function in list(vars(cls).items()):
         if not name.startswith("_") and inspect.isfunction(function):
             setattr(cls, name, _checked(name, function, parameters_of))
@@ -61,14 +59,14 @@ def _noting_process(initialize: Callable[..., None]) -> Callable[..., None]:
     return call
 
 
-def checked_when_made(cls: Class) -> Class:
+def checked_when_made[Class: type](cls: Class) -> Class:
     """Let the constructor do the same. Most classes need it not: a checked method makes them."""
     initialize = _checked(cls.__name__, vars(cls)["__init__"], _parameters_of)
     setattr(cls, "__init__", initialize)  # noqa: B010  mypy
     return cls
 
 
-def checked_method(method: Method) -> Method:
+def checked_method[Method: Callable[..., Any]](method: Method) -> Method:
     """Check the calls of one method, as `checked` does."""
     function = cast("types.FunctionType", method)
     return cast("Method", _checked(method.__name__.lstrip("_"), function, _parameters_of))

@@ -50,7 +50,7 @@ def _text_field(written: Any, read: Any) -> tuple[str, object] | None:
             if found := _text_field(value, read.get(key)):
                 return f"[{key!r}]{found[0]}", found[1]
     elif isinstance(written, list | tuple) and isinstance(read, list | tuple):
-        for found in filter(None, map(_text_field, written, read)):
+        for found in filter(None, map(_text_field, written, read, strict=False)):
             return f"[...]{found[0]}", found[1]
     return ("", written) if isinstance(read, str) and not isinstance(written, str) else None
 
@@ -76,7 +76,7 @@ def _contains(read: Any, written: Any) -> bool:
             for key, value in written.items()
         )
     if isinstance(written, list | tuple) and isinstance(read, list | tuple):
-        return len(written) == len(read) and all(map(_contains, read, written))
+        return len(written) == len(read) and all(map(_contains, read, written, strict=True))
     if isinstance(written, float) and isinstance(read, float | Decimal):
         return written == read or repr(written) == str(read)
     return bool(written == read or _as_text(written) == _as_text(read))

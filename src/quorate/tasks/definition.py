@@ -246,9 +246,11 @@ class Task(Generic[Arguments, Result]):
 
 
 @overload
-def task(function: Callable[Arguments, Result], /) -> Task[Arguments, Result]: ...
+def task[**Arguments, Result](
+    function: Callable[Arguments, Result], /
+) -> Task[Arguments, Result]: ...
 @overload
-def task(
+def task[**Arguments, Result](
     **options: Unpack[DeclarationOptions],
 ) -> Callable[[Callable[Arguments, Result]], Task[Arguments, Result]]: ...
 
@@ -271,7 +273,9 @@ def task(function: Any = None, /, **options: Unpack[DeclarationOptions]) -> Any:
     when = {name: given.pop(name) for name in ScheduleOptions.__annotations__ if name in given}
     checked, timetable = Options(**given), Timetable(**when) if when else None
 
-    def declare(function: Callable[Arguments, Result]) -> Task[Arguments, Result]:
+    def declare[**Arguments, Result](
+        function: Callable[Arguments, Result],
+    ) -> Task[Arguments, Result]:
         if not callable(function):
             raise InvalidRequest("write @task, or @task(queue=..., retry=...) with keywords")
         refuse_generator(function, shown(function))

@@ -107,7 +107,7 @@ async def newest(
 
 async def each_task(
     queue: TaskQueue, state: TaskState | None, search: str = "", limit: int = PAGE
-) -> AsyncGenerator[tuple[Entry, StoredCall], None]:
+) -> AsyncGenerator[tuple[Entry, StoredCall]]:
     """Iterate over tasks, newest first; ready ones in the order in which they will run."""
     keys, store = queue.keys, queue.store
     start = keys.calls if state is None else keys.prefix_of(state)

@@ -74,7 +74,7 @@ class Tasks:
         self._workers: dict[Worker, None] = {}
 
     @overload
-    async def start(
+    async def start[**Arguments, Result](
         self,
         task: Callable[Arguments, Coroutine[Any, Any, Result]],
         /,
@@ -82,7 +82,7 @@ class Tasks:
         **keywords: Arguments.kwargs,
     ) -> TaskHandle[Result]: ...
     @overload
-    async def start(
+    async def start[**Arguments, Result](
         self,
         task: Callable[Arguments, Result],
         /,

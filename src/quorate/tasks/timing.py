@@ -70,7 +70,7 @@ def next_tick(cron: str, zone: str, after_ms: int) -> int:
 
     try:
         start = as_datetime(after_ms).astimezone(UTC if zone == "UTC" else ZoneInfo(zone))
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise InvalidRequest(f"unknown time zone {zone!r}: use a name like Europe/Rome") from None
     try:
         # In the repeated hour, it may first name a time of day that has already come.

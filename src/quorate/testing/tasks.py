@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import timedelta
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorate.client.sync_client import Client
 from quorate.ledger.task_records import TaskState
@@ -28,7 +28,6 @@ from quorate.transactions.steps import threads
 from quorate.transactions.steps.execution import Outcome, encoded_result
 from quorate.transactions.steps.retries import FailedTryError
 
-Result = TypeVar("Result")
 TRIES_MAX: Final = 100_000
 """For one call. More than this means that tasks start each other without end."""
 
@@ -136,7 +135,7 @@ class TaskRunner:
                 now = self._call(partial(timing.now_ms, self._store))
                 self._call(partial(self._store.commit, then=start.operations(keys, number, now)))
 
-    def _call(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    def _call[Result](self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         return self.client._portal.call(function)  # noqa: SLF001  as above
 
 

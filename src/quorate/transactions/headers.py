@@ -18,7 +18,7 @@ from collections.abc import (
     MutableMapping,
 )
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import Any, Final, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Protocol, TypeAlias
 from urllib.parse import urlsplit
 
 from quorate.errors import InvalidRequest, ServiceRefused
@@ -65,10 +65,6 @@ class Request(Protocol):
         """The request's headers."""
 
 
-AnyRequest = TypeVar("AnyRequest", bound=Request)
-Response = TypeVar("Response")
-
-
 def transaction_headers(route: str = "", content: bytes | None = b"") -> dict[str, str]:
     """Return the headers that identify the current call; empty outside of a call.
 
@@ -92,7 +88,7 @@ class _Auth(staticmethod):  # type: ignore[type-arg]  # it keeps the function's 
     def __reduce_ex__(self, _: object) -> str:
         return "transaction_auth"  # a copy would have that class
 
-    def sync_auth_flow(self, request: Any) -> Generator[Any, Any, None]:
+    def sync_auth_flow(self, request: Any) -> Generator[Any, Any]:
         on_status = _identify(request)
         on_status((yield request).status_code)
 
@@ -102,7 +98,7 @@ class _Auth(staticmethod):  # type: ignore[type-arg]  # it keeps the function's 
 
 
 @_Auth
-def transaction_auth(request: AnyRequest) -> AnyRequest:
+def transaction_auth[AnyRequest: Request](request: AnyRequest) -> AnyRequest:
     """Add the headers to a request: an `auth` for requests and httpx (both clients).
 
     Raises InvalidRequest for a request that equals one which has succeeded in the same attempt.
@@ -113,7 +109,7 @@ def transaction_auth(request: AnyRequest) -> AnyRequest:
     return request
 
 
-async def transaction_client_middleware(
+async def transaction_client_middleware[AnyRequest: Request, Response](
     request: AnyRequest, send: Callable[[AnyRequest], Awaitable[Response]]
 ) -> Response:
     """Add the headers to a request: a middleware for aiohttp's ClientSession (3.12 or later)."""

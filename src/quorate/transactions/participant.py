@@ -17,7 +17,7 @@ from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from datetime import timedelta
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import SQLAlchemyError
@@ -40,7 +40,6 @@ from quorate.transactions.steps.functions import shown
 from quorate.transactions.steps.outages import is_outage
 
 Functions: TypeAlias = Mapping[Operation, Callable[..., Any] | None]
-Function = TypeVar("Function", bound=Callable[..., Any])
 Invoke: TypeAlias = Callable[[Callable[..., Any], tuple[Any, ...], dict[str, Any]], Any]
 """Calls one of the three functions with the connection and these arguments."""
 
@@ -60,7 +59,7 @@ _running: Final[ContextVar[tuple[object, Any] | None]] = ContextVar(
 """The database and the connection of the participant that runs now."""
 
 
-def participant(
+def participant[Function: Callable[..., Any]](
     engine: Engine | AsyncEngine | str,
     *,
     undo: Callable[..., Any] | None = None,

@@ -87,9 +87,7 @@ if TYPE_CHECKING:
 
     from quorate.sql.client.database import Database, Transaction
 
-Answer = TypeVar("Answer")
 SessionT = TypeVar("SessionT", bound="Session")
-AsyncSessionT = TypeVar("AsyncSessionT", bound="AsyncSession")
 
 Arguments = ParamSpec("Arguments")
 TaskWrites: TypeAlias = Callable[[], Awaitable[list[Operation]]]
@@ -357,20 +355,24 @@ class DistributedTransaction:
     @overload
     async def enlist(self, engine: Engine, *, undo: bool = False) -> Connection: ...
     @overload
-    async def enlist(
+    async def enlist[AsyncSessionT: AsyncSession](
         self,
         engine: async_sessionmaker[AsyncSessionT] | async_scoped_session[AsyncSessionT],
         *,
         undo: bool = False,
     ) -> AsyncSessionT: ...
     @overload
-    async def enlist(self, engine: AsyncSessionT, *, undo: bool = False) -> AsyncSessionT: ...
+    async def enlist[AsyncSessionT: AsyncSession](
+        self, engine: AsyncSessionT, *, undo: bool = False
+    ) -> AsyncSessionT: ...
     @overload
-    async def enlist(
+    async def enlist[SessionT: Session](
         self, engine: sessionmaker[SessionT] | scoped_session[SessionT], *, undo: bool = False
     ) -> SessionT: ...
     @overload
-    async def enlist(self, engine: SessionT, *, undo: bool = False) -> SessionT: ...
+    async def enlist[SessionT: Session](
+        self, engine: SessionT, *, undo: bool = False
+    ) -> SessionT: ...
     @overload
     async def enlist(self, engine: str, *, undo: bool = False) -> Any: ...
 
@@ -485,7 +487,7 @@ class DistributedTransaction:
         self._note_message(number, self._context.caller.services.marked(message))
         self._effects.tie(partial(self._ledger.note, number, CANCELLED_MESSAGE))
 
-    def start(
+    def start[**Arguments](
         self,
         task: Callable[Arguments, object],
         /,
@@ -831,7 +833,7 @@ class DistributedTransaction:
     def _seconds_left(self) -> float:
         return VOTE_SECONDS if self._limit is None else self._limit.seconds_left
 
-    async def _vote(self, voting: Awaitable[Answer]) -> Answer:
+    async def _vote[Answer](self, voting: Awaitable[Answer]) -> Answer:
         """Raise TimeoutError for a refusal that the transaction's timeout has caused."""
         try:
             return await voting

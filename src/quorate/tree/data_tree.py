@@ -238,7 +238,7 @@ class DataTree:
         self.size_bytes -= size_of(root, znodes[root])
         for some in map(dict, slices(znodes.items())):
             self.znodes.update(some)
-            self.size_bytes += sum(map(size_of, some, some.values()))
+            self.size_bytes += sum(map(size_of, some, some.values(), strict=False))
             self.perishable.update((path, None) for path, znode in some.items() if znode.ttl)
             yield
 

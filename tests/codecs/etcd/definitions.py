@@ -52,7 +52,7 @@ def definitions() -> dict[str, FileDescriptorProto]:
 def _file(data: bytes) -> FileDescriptorProto | None:
     try:
         return FileDescriptorProto.FromString(zlib.decompressobj(31).decompress(data))
-    except (zlib.error, DecodeError):
+    except zlib.error, DecodeError:
         return None
 
 

@@ -186,7 +186,7 @@ def test_no_change_is_lost_doubled_or_reordered(
         await begun.wait()
         seeds = seeds_of_run(CLIENTS)
         work = asyncio.gather(
-            *map(load.compete, load.clients, seeds), *map(load.fill, load.clients)
+            *map(load.compete, load.clients, seeds, strict=False), *map(load.fill, load.clients)
         )
         try:
             await load.progress()

@@ -181,7 +181,7 @@ def _documents() -> Iterator[bytes]:
         {"ObjectLockEnabled": "Enabled", "Rule": retention},
         {"Owner": {"ID": "o"}, "AccessControlList": {"Grant": grant}},
     )
-    yield from map(write_document, DOCUMENTS, contents)
+    yield from map(write_document, DOCUMENTS, contents, strict=False)
 
 
 @TARGET.parser(_documents, *REFUSALS)

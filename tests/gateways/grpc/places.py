@@ -7,7 +7,7 @@ import json
 import re
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import uvloop
 from aiohttp import web
@@ -28,7 +28,6 @@ from quorate.gateways.grpc.server import GrpcServer
 from quorate.runtime.transport.tls import TlsConfig
 
 Channel = aio.Channel
-Result = TypeVar("Result")
 
 PATIENCE = 60.0
 LOOPS: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {
@@ -46,7 +45,7 @@ COUNT = "/test.Service/Count"
 IGNORE = "/test.Service/Ignore"
 
 
-def run(loop_name: str, main: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+def run[Result](loop_name: str, main: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
     """Run on a loop of that kind; nothing may reach the loop's exception handler."""
     complaints: list[dict[str, Any]] = []
 
@@ -266,7 +265,7 @@ class Wire:
         try:
             head = await self.reader.readexactly(9)
             payload = await self.reader.readexactly(int.from_bytes(head[:3], "big"))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return None
         return Frame(head[3], head[4], int.from_bytes(head[5:], "big"), payload)
 

@@ -129,7 +129,7 @@ async def say(server: GrpcServer, said: bytes, cuts: list[int]) -> list[tuple[in
         writer.write_eof()
         while (one := await wire.read_frame()) is not None:
             got.append((one.kind, one.stream, one.payload))
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         pass  # the server has closed, which the two loops say in different words
     finally:
         writer.close()

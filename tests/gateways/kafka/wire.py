@@ -94,7 +94,7 @@ class Wire:
     def is_closed(self) -> bool:
         try:
             self.frame()
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return True
         return False
 

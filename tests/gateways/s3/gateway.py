@@ -8,7 +8,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import boto3
 from botocore.config import Config
@@ -20,7 +20,6 @@ from quorate.gateways.s3.server import serve
 
 USER: Final = "ann"
 DOMAIN: Final = "s3.example.test"
-T = TypeVar("T")
 
 
 class OneUser:
@@ -46,7 +45,7 @@ class Served(NamedTuple):
     files: Files
     loop: asyncio.AbstractEventLoop
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Wait for something that uses the files."""
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(60)
 

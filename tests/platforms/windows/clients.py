@@ -60,7 +60,7 @@ def test_large_values_and_small_ones_at_once_on_the_default_loop(url: str) -> No
         assert isinstance(asyncio.get_running_loop(), asyncio.ProactorEventLoop)
         values = {new_name(): value for value in (LARGE, BINARY) * 4}
         async with quorate.AsyncClient(url) as client:
-            await asyncio.gather(*map(client.kv.put, values, values.values()))
+            await asyncio.gather(*map(client.kv.put, values, values.values(), strict=False))
             found = await asyncio.gather(*map(client.kv.get, values))
         assert [each.value for each in found] == list(values.values())
 

@@ -168,7 +168,7 @@ async def _note(
     try:
         await call
         log.allowed = True
-    except (PermissionDenied, Unauthenticated):
+    except PermissionDenied, Unauthenticated:
         log.allowed = False
     except QuotaExceeded:
         # The alarm refuses all writes. Only the client that raises it knows when it may.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -45,11 +45,10 @@ def calling(context: WorkloadContext, client: str, recipe: str, verb: str) -> It
     call.returned, call.outcome = context.scheduler.now, Outcome.OK
 
 
-Result = TypeVar("Result")
 AGAIN_SECONDS: Final = 0.1
 
 
-async def insist(ask: Callable[[], Awaitable[Result]]) -> Result:
+async def insist[Result](ask: Callable[[], Awaitable[Result]]) -> Result:
     """Repeat a call until it succeeds, and return its answer."""
     while True:
         try:

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import suppress
 from itertools import chain
 from random import Random
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import msgspec
 from tests.simulation.workloads.calls import CallLog, calling, insist
@@ -153,9 +153,6 @@ class Present(Protocol):
         """Its unique identifier."""
 
 
-Who = TypeVar("Who", bound=Present)
-
-
 def present(context: WorkloadContext, recipe: str) -> list[str]:
     """Return the members or instances of all running clients, in order."""
     newest = {
@@ -192,7 +189,7 @@ async def look_for_ever(
             call.told = tuple([each.id for each in await read()])
 
 
-async def follow_for_ever(
+async def follow_for_ever[Who: Present](
     context: WorkloadContext,
     recipe: str,
     name: str,

@@ -176,7 +176,7 @@ async def sharer(context: WorkloadContext, client: AsyncClient, name: str, rng: 
         try:
             async with asyncio.timeout(rng.choice((0.3, 3.0, 20.0))):
                 await _hold(context, name, f"{kind}a", _claim(client, kind), rng)
-        except (QuorateError, TimeoutError):
+        except QuorateError, TimeoutError:
             continue
 
 
@@ -231,9 +231,9 @@ async def consumer(context: WorkloadContext, client: AsyncClient, name: str, rng
                 element.doubtful = True
                 await asyncio.sleep(rng.expovariate(5.0))
                 taken.check()
-        except (LockLost, LockError):
+        except LockLost, LockError:
             continue
-        except (QuorateError, TimeoutError):
+        except QuorateError, TimeoutError:
             await asyncio.sleep(0.1)
         else:
             element.finished.append(name)

@@ -138,9 +138,9 @@ async def _body(context: WorkloadContext, client: AsyncClient, service: int, rng
             if rng.random() < 0.1:
                 tx.require(version(TOTAL) < 0)
         committed = True
-    except (TransactionLost, OutcomeUnknown):
+    except TransactionLost, OutcomeUnknown:
         committed = None
-    except (QuorateError, TimeoutError):
+    except QuorateError, TimeoutError:
         committed = False
     if log is not None:
         log.committed = committed

@@ -49,7 +49,9 @@ def table_of(numbers: list[int]) -> pa.Table:
     ]
     places = pa.array([2 - n % 3 if n % 5 else None for n in numbers], pa.int8())
     sizes = pa.DictionaryArray.from_arrays(places, SIZES, ordered=True)
-    return pa.Table.from_arrays([*map(pa.array, columns, SCHEMA.types), sizes], schema=SCHEMA)
+    return pa.Table.from_arrays(
+        [*map(pa.array, columns, SCHEMA.types, strict=False), sizes], schema=SCHEMA
+    )
 
 
 @pytest.mark.parametrize("kind", [Parquet, Arrow])

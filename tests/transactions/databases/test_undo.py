@@ -365,7 +365,7 @@ def test_changes_at_the_same_time_are_undone_alone(engine: AnyEngine, name: str)
                 await asyncio.sleep(0)
                 if number % 2:
                     await undo(engine, own, 1)
-            except (TransactionConflict, DBAPIError):
+            except TransactionConflict, DBAPIError:
                 await branch.rollback()
             else:
                 return

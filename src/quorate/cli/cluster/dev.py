@@ -160,7 +160,7 @@ class Control:
                     line = await reader.readline()
                 writer.write(_encode(await self._answer(line)) + b"\n")
                 await writer.drain()
-            except (TimeoutError, ValueError):
+            except TimeoutError, ValueError:
                 pass  # the request was too slow or too long: close without an answer
             finally:
                 writer.close()

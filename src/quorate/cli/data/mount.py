@@ -16,7 +16,7 @@ import sys
 from collections.abc import Coroutine
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from quorate.cli.connection import credentials_of
 from quorate.cli.options import (
@@ -36,8 +36,6 @@ from quorate.files.client.files import PathKind
 from quorate.files.objects.files import ObjectFiles
 from quorate.platforms import fuse
 from quorate.store.credentials import Credentials
-
-Result = TypeVar("Result")
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -96,7 +94,7 @@ def run(arguments: list[str]) -> int:
     credentials = credentials_of(parsed)
     thread = LoopThread()
 
-    def call(coroutine: Coroutine[Any, Any, Result]) -> Result:
+    def call[Result](coroutine: Coroutine[Any, Any, Result]) -> Result:
         return asyncio.run_coroutine_threadsafe(coroutine, thread.loop).result()
 
     client = call(_connect(parsed, credentials))

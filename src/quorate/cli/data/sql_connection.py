@@ -51,7 +51,7 @@ class ShellConnection:
     def stream(self, query: str, query_timeout: float | None) -> Iterator[Result]:
         """Give the result of a query in parts. See `DatabaseConnection.stream`."""
 
-        async def pages() -> AsyncGenerator[list[Result], None]:
+        async def pages() -> AsyncGenerator[list[Result]]:
             async with aclosing(self._connection.stream(query, query_timeout)) as parts:
                 async for part in parts:
                     yield [Result(part)]

@@ -34,7 +34,7 @@ async def read_input(size: int) -> bytes:
     return await asyncio.wrap_future(read)
 
 
-async def parts_of_input() -> AsyncGenerator[bytes, None]:
+async def parts_of_input() -> AsyncGenerator[bytes]:
     """Iterate over the bytes of standard input."""
     descriptor = sys.stdin.fileno()
     loop = asyncio.get_running_loop()

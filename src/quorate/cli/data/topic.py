@@ -391,4 +391,4 @@ def _print_table(titles: Sequence[str], rows: Sequence[Sequence[object]], empty:
     lines = [[visible(str(cell)) for cell in row] for row in (titles, *rows)]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     for line in lines:
-        print("  ".join(map(str.ljust, line, widths)).rstrip())
+        print("  ".join(map(str.ljust, line, widths, strict=False)).rstrip())

@@ -72,7 +72,7 @@ async def _ask(store: ClusterStore, arguments: argparse.Namespace) -> GossipMemb
                 credentials=store.credentials,
                 patience=arguments.timeout / 3,
             )
-        except (Unauthenticated, PermissionDenied):
+        except Unauthenticated, PermissionDenied:
             # This node may not know a new user yet. In an earlier release, it takes no logins.
             return await store.gossip()
         except (TransportError, Unavailable) as error:

@@ -114,6 +114,6 @@ def _health(node: Mapping[str, Any], missing: int) -> str:
 async def _applied(node: Mapping[str, Any], cluster_id: int, dialer: Dialer) -> int:
     try:
         status = await probe(node["address"], cluster_id, dialer=dialer, patience=PROBE_SECONDS)
-    except (QuorateError, OSError):
+    except QuorateError, OSError:
         return int(node["applied_index"])
     return status.applied_index

@@ -53,7 +53,7 @@ def run(arguments: list[str]) -> int:
     try:
         try:
             status = _ask(HTTPConnection(host, port, timeout=parsed.timeout), path)
-        except (ConnectionResetError, HTTPException):
+        except ConnectionResetError, HTTPException:
             # A port with TLS hangs up. So the image's check works whatever the settings are.
             context = _context(parsed)
             status = _ask(

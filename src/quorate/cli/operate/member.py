@@ -228,7 +228,7 @@ async def _applied(store: ClusterStore, member: MemberStatus, patience: float) -
         return (
             await probe(member.address, 0, dialer=store.dialer, patience=patience)
         ).applied_index
-    except (QuorateError, OSError):
+    except QuorateError, OSError:
         return 0
 
 

@@ -157,7 +157,7 @@ async def _databases(client: AsyncClient, until: float) -> list[dict[str, Any]]:
     try:
         async with asyncio.timeout_at(until):
             return [asdict(database) for database in await client.list_databases()]
-    except (QuorateError, TimeoutError):
+    except QuorateError, TimeoutError:
         return []
 
 
@@ -169,7 +169,7 @@ async def _move(store: ClusterStore, until: float) -> str:
             trouble = home_in(await store.get(HOME)).trouble
     except StoreSealed as error:
         return str(error)
-    except (QuorateError, TimeoutError):
+    except QuorateError, TimeoutError:
         return ""
     return trouble and f"the maps are not accepting writes: {trouble}"
 
@@ -210,7 +210,7 @@ async def _node(
     }
     try:
         status = await probe(member.address, cluster_id, dialer=store.dialer, patience=patience)
-    except (QuorateError, OSError):
+    except QuorateError, OSError:
         return row
     found = msgspec.structs.asdict(status)
     row.update({key: found[key] for key in row if key in found and key not in ("id", "name")})

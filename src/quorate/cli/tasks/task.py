@@ -8,7 +8,7 @@ import json
 import sys
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -21,8 +21,6 @@ from quorate.errors import InvalidRequest, TaskMissing
 from quorate.ledger.task_records import TASKS_MAX, TaskState
 from quorate.tasks.info import QueueInfo, ScheduleInfo, TaskInfo
 from quorate.tasks.tasks import Tasks
-
-Item = TypeVar("Item")
 
 AT_ONCE: Final = 32
 CALL_WIDTH: Final = 80
@@ -270,7 +268,7 @@ def _seconds(seconds: float | None) -> str | None:
     return None if seconds is None else f"{seconds:.10g} s"
 
 
-def _print_all(
+def _print_all[Item](
     items: Sequence[Item], row_of: Callable[[Item], dict[str, object]], parsed: argparse.Namespace
 ) -> None:
     """Print a line of JSON for each item, or a table."""
@@ -281,7 +279,7 @@ def _print_all(
         rows = [list(row_of(items[0])), *([*map(_shown, row_of(x).values())] for x in items)]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         for row in rows:
-            print("  ".join(map(str.ljust, row, widths)).rstrip())
+            print("  ".join(map(str.ljust, row, widths, strict=False)).rstrip())
 
 
 def _print_json(item: Any) -> None:

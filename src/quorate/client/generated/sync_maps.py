@@ -13,7 +13,7 @@ from quorate.client.portal import Portal, collected, follow, iterate
 from quorate.client.sync_mixins import Blocking
 from quorate.dht.client.changes import ChangesMissed, MapChange
 from quorate.dht.client.listing import MapInfo
-from quorate.dht.client.maps import AnyKey, Default, KeyT, Map, MapEntry, Value
+from quorate.dht.client.maps import KeyT, Map, MapEntry, Value
 from quorate.dht.client.merging_maps import (
     MergingCounter,
     MergingFields,
@@ -51,7 +51,7 @@ class SyncMap(MapBrackets[KeyT, Value], Blocking[Map[KeyT, Value]], Generic[KeyT
     def get(self, key: KeyT, *, consistency: MapConsistency | None = None) -> Value | None: ...
 
     @overload
-    def get(
+    def get[Default](
         self, key: KeyT, default: Default, *, consistency: MapConsistency | None = None
     ) -> Value | Default: ...
 
@@ -97,7 +97,7 @@ class SyncMap(MapBrackets[KeyT, Value], Blocking[Map[KeyT, Value]], Generic[KeyT
             lambda wrapped: wrapped.delete(key, consistency=consistency), goes_on=True
         )
 
-    def pop(self, key: KeyT, *default: Default) -> Value | Default:
+    def pop[Default](self, key: KeyT, *default: Default) -> Value | Default:
         """Delete a key and return its value. If it has none, return `default` or raise KeyError.
 
         In serial maps, only one of several clients gets the value.
@@ -174,14 +174,14 @@ class SyncMap(MapBrackets[KeyT, Value], Blocking[Map[KeyT, Value]], Generic[KeyT
         """An alias for `resolve`."""
         return self._portal.call(lambda: self._wrapped.settle(unknown))
 
-    def get_many(
+    def get_many[AnyKey: Key](
         self, keys: Iterable[AnyKey], *, consistency: MapConsistency | None = None
     ) -> dict[AnyKey, Value]:
         """Return the values of several keys. Keys that have no value are left out."""
         keys = collected(keys)
         return self._portal.call(lambda: self._wrapped.get_many(keys, consistency=consistency))
 
-    def put_many(
+    def put_many[AnyKey: Key](
         self,
         items: Mapping[AnyKey, Value],
         *,

@@ -110,7 +110,7 @@ def from_json(kind: Any, body: bytes) -> Any:
     body = body.lstrip(SPACES)
     try:
         fields = _read_object(kind.DESCRIPTOR, body, 0) if body.startswith(b"{") else None
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         fields = None
     return kind(**(_read_carefully(kind.DESCRIPTOR, body) if fields is None else fields))
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 from struct import Struct
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 ELEMENTS_MAX: Final = 50_000
 """Of all arrays and tagged fields of a request. This bounds the time to decode and answer it."""
@@ -20,8 +20,6 @@ _INT8: Final = Struct(">b")
 _INT16: Final = Struct(">h")
 _INT32: Final = Struct(">i")
 _INT64: Final = Struct(">q")
-
-Element = TypeVar("Element")
 
 
 class Writable(Protocol):
@@ -96,25 +94,25 @@ class Reader:
         """Read bytes."""
         return self.nullable_blob() or b""
 
-    def nullable_array(self, read: Callable[[], Element]) -> list[Element] | None:
+    def nullable_array[Element](self, read: Callable[[], Element]) -> list[Element] | None:
         """Read an array of primitives, or null."""
         count = self._counted(self._length(_INT32))
         return None if count < 0 else [read() for _ in range(count)]
 
-    def array(self, read: Callable[[], Element]) -> list[Element]:
+    def array[Element](self, read: Callable[[], Element]) -> list[Element]:
         """Read an array of primitives."""
         return self.nullable_array(read) or []
 
-    def nullable_structs(self, read: Callable[[Reader], Element]) -> list[Element] | None:
+    def nullable_structs[Element](self, read: Callable[[Reader], Element]) -> list[Element] | None:
         """Read an array of structs, or null."""
         count = self._counted(self._length(_INT32))
         return None if count < 0 else [self.struct(read) for _ in range(count)]
 
-    def structs(self, read: Callable[[Reader], Element]) -> list[Element]:
+    def structs[Element](self, read: Callable[[Reader], Element]) -> list[Element]:
         """Read an array of structs."""
         return self.nullable_structs(read) or []
 
-    def struct(self, read: Callable[[Reader], Element]) -> Element:
+    def struct[Element](self, read: Callable[[Reader], Element]) -> Element:
         """Read one struct."""
         found = read(self)
         if self.is_flexible:
@@ -207,7 +205,7 @@ class Writer:
         self._length(_INT32, data)
         self.parts.append(data or b"")
 
-    def array(self, elements: Sequence[Element], write: Callable[[Element], None]) -> None:
+    def array[Element](self, elements: Sequence[Element], write: Callable[[Element], None]) -> None:
         """Write an array of primitives."""
         self._length(_INT32, elements)
         for element in elements:

@@ -53,7 +53,7 @@ async def save_map(
     files: Files,
     clock: Clock,
     passphrase: bytes | None = None,
-) -> AsyncGenerator[int, None]:
+) -> AsyncGenerator[int]:
     """Write a map to a file; yields the number of entries so far. Raises StorageError.
 
     Raises InvalidRequest if an empty map would replace entries, or another map.
@@ -80,7 +80,7 @@ def _keep_other_backup(path: str, name: str, kind: bytes, passphrase: bytes | No
         before = read_about(path, passphrase)
     except KeyRefusedError:
         raise
-    except (QuorateError, OSError):
+    except QuorateError, OSError:
         return
     if (before.name, before.kind) != (name, kind) or any(chunks_of(path, passphrase)):
         raise InvalidRequest(
@@ -126,7 +126,7 @@ async def restore_map(
     *,
     store: Store,
     passphrase: bytes | None = None,
-) -> AsyncGenerator[int, None]:
+) -> AsyncGenerator[int]:
     """Write the entries of a file into a map; yields the number of entries so far.
 
     Other entries of the map stay. Expired entries are skipped. If it fails midway, with any

@@ -63,7 +63,7 @@ def split_if_denied(
     return list(places.values()) if len(places) > 1 else []
 
 
-def answer_all(
+def answer_all[Result](
     futures: Waiting[Result], results: Sequence[Result] | MapResponse | QuorateError
 ) -> None:
     """Set the result of each future, or the error for all."""

@@ -41,7 +41,7 @@ class BulkOrder:
                 for queue in earlier:
                     await self._pass(queue)
                 yield
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             own.has_failed = True
             raise
         finally:

@@ -213,11 +213,11 @@ class _ChangeQueue(ChangeFeed):
         self.woken.set()
 
 
-async def changes(
+async def changes[KeyT, Value](
     router: Router,
     prefix: bytes,
     change_of: Callable[[bytes, Found], MapChange[KeyT, Value]],
-) -> AsyncGenerator[list[Item[KeyT, Value]], None]:
+) -> AsyncGenerator[list[Item[KeyT, Value]]]:
     """Iterate over the changes of a map as they come, many at once."""
     queue = _ChangeQueue(router, prefix)
     try:

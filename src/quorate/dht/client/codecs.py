@@ -148,7 +148,7 @@ def form_of(codec: Codec[Any]) -> ValueEncoding:
     return ValueEncoding.JSON if isinstance(codec, JsonCodec) else ValueEncoding.BYTES
 
 
-def codec_for(values: type[Value] | Codec[Value]) -> Codec[Value]:
+def codec_for[Value](values: type[Value] | Codec[Value]) -> Codec[Value]:
     """Return the codec for a type (MessagePack, except for bytes), or the codec itself."""
     if values is bytes:
         return cast("Codec[Value]", RawCodec())

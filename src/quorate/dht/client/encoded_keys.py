@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from itertools import islice
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from quorate.dht.admission import Admission
 from quorate.dht.client.batches import Batches, Waiting, Write, answer_all, split_if_denied
@@ -63,8 +63,6 @@ NO_IDLE_TIME: Final = (
     "a serial map does not support max_idle, because every read would have to write"
 )
 
-Result = TypeVar("Result")
-
 
 class EncodedKeyClient(Protocol):
     """Reads and writes encoded keys for a `Map`. Each engine has one for each kind of map.
@@ -109,14 +107,12 @@ class EncodedKeyClient(Protocol):
     async def drop(self, prefix: bytes) -> bool:
         """Delete a whole map; return whether it had entries."""
 
-    def pages(
-        self, prefix: bytes, level: MapConsistency | None
-    ) -> AsyncGenerator[Sequence[Page], None]:
+    def pages(self, prefix: bytes, level: MapConsistency | None) -> AsyncGenerator[Sequence[Page]]:
         """Iterate over the encoded keys of a map, some at a time."""
 
     def changes(
         self, prefix: bytes, change_of: Callable[[bytes, Found], MapChange[KeyT, Value]]
-    ) -> AsyncGenerator[list[Item[KeyT, Value]], None]:
+    ) -> AsyncGenerator[list[Item[KeyT, Value]]]:
         """Iterate over the changes of a map as they come, many at once."""
 
     def is_moving(self) -> bool:
@@ -169,7 +165,7 @@ class NodeKeyClient(EncodedKeyClient):
 
     async def pages(
         self, prefix: bytes, level: MapConsistency | None
-    ) -> AsyncGenerator[Sequence[Page], None]:
+    ) -> AsyncGenerator[Sequence[Page]]:
         """Iterate over the encoded keys of a map, some partitions at a time."""
         count = await self.partitions()
         firsts, together = iter(range(0, count, PARTITIONS_AT_ONCE)), 1
@@ -183,13 +179,13 @@ class NodeKeyClient(EncodedKeyClient):
                 for found in answers:
                     size += _bytes_in(found)
                     yield found
-                scans = list(filter(None, map(_rest_of, scans, answers)))
+                scans = list(filter(None, map(_rest_of, scans, answers, strict=False)))
             # Keys are spread evenly, so the next partitions hold about as much.
             together = min(max(SCANNED_BYTES * begun // size, 1), SCANS_AT_ONCE)
 
     def changes(
         self, prefix: bytes, change_of: Callable[[bytes, Found], MapChange[KeyT, Value]]
-    ) -> AsyncGenerator[list[Item[KeyT, Value]], None]:
+    ) -> AsyncGenerator[list[Item[KeyT, Value]]]:
         """Iterate over the changes of a map as they come, many at once."""
         return changes(self.router, prefix, change_of)
 
@@ -364,7 +360,9 @@ class SerialKeyClient(NodeKeyClient):
             if not queue.callers:
                 del self._queues[encoded_key]
 
-    async def _in_turn(self, ask: Callable[[float], Awaitable[Result]], until: float) -> Result:
+    async def _in_turn[Result](
+        self, ask: Callable[[float], Awaitable[Result]], until: float
+    ) -> Result:
         """Call `ask` with its deadline, once few enough other calls are running."""
         call = object()
         try:
@@ -417,7 +415,7 @@ def level_of(level: MapConsistency | None) -> MapConsistency:
         raise InvalidRequest(f"{level!r:.100} is not a quorate.MapConsistency") from error
 
 
-async def _all(calls: Iterable[Awaitable[Result]]) -> list[Result]:
+async def _all[Result](calls: Iterable[Awaitable[Result]]) -> list[Result]:
     """Wait for all calls, then return their results or raise the first error."""
     results: list[Result] = []
     failure: QuorateError | None = None

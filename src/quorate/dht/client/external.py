@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from contextvars import Context
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.dht.client.batches import Write
 from quorate.dht.client.changes import VERSIONS_MAX, ChangesMissed, Item, KeyT, MapChange, Value
@@ -51,8 +51,6 @@ from quorate.store.owning_loop import OwningLoop
 STOPPED: Final = "the client is closed, and no longer watches any maps"
 RECHECK_SECONDS: Final = 1.0
 """How often an idle `watch()` reads the store's record, until that names its engine."""
-
-Result = TypeVar("Result")
 
 
 class ExternalEngine(MapEngine):
@@ -110,7 +108,7 @@ class ExternalEngine(MapEngine):
             self._waiting -= 1
         return self._id
 
-    async def write(
+    async def write[Result](
         self, send: Callable[[], Awaitable[Result]], level: MapConsistency | None = None
     ) -> Result:
         """Send a write when `ready`. Raises OutcomeUnknown if a move may have missed it."""
@@ -252,7 +250,7 @@ class ExternalKeyClient(EncodedKeyClient):
 
     async def pages(
         self, prefix: bytes, level: MapConsistency | None
-    ) -> AsyncGenerator[Sequence[Page], None]:
+    ) -> AsyncGenerator[Sequence[Page]]:
         """Iterate over the encoded keys of a map, some at a time."""
         wanted = self._level(level)
         await self._engine.ready(wanted)
@@ -262,7 +260,7 @@ class ExternalKeyClient(EncodedKeyClient):
 
     def changes(
         self, prefix: bytes, change_of: Callable[[bytes, Found], MapChange[KeyT, Value]]
-    ) -> AsyncGenerator[list[Item[KeyT, Value]], None]:
+    ) -> AsyncGenerator[list[Item[KeyT, Value]]]:
         """Iterate over the changes of a map. Raises UnsupportedByEngine."""
         if not self._store.capabilities.changes:
             raise self._engine.lacks("changes()", "Quorate's nodes and MongoDB")
@@ -270,7 +268,7 @@ class ExternalKeyClient(EncodedKeyClient):
 
     async def _changes(
         self, prefix: bytes, change_of: Callable[[bytes, Found], MapChange[KeyT, Value]]
-    ) -> AsyncGenerator[list[Item[KeyT, Value]], None]:
+    ) -> AsyncGenerator[list[Item[KeyT, Value]]]:
         reported: dict[bytes, tuple[int, int]] = {}
         try:
             await self._engine.ready()
@@ -287,7 +285,7 @@ class ExternalKeyClient(EncodedKeyClient):
                 raise InvalidRequest(STOPPED) from None
             raise
 
-    async def _while_agreed(self, call: Awaitable[Result]) -> Result:
+    async def _while_agreed[Result](self, call: Awaitable[Result]) -> Result:
         """Wait for a call that may take for ever. Raises once the store names other maps."""
         if self._engine.is_agreed:
             return await call

@@ -26,9 +26,7 @@ from quorate.runtime.interpreter.renamed import deprecated
 from quorate.store.arguments import checked
 
 KeyT = TypeVar("KeyT", bound=Key)
-AnyKey = TypeVar("AnyKey", bound=Key)
 Value = TypeVar("Value")
-Default = TypeVar("Default")
 
 MILLISECONDS: Final = 1000
 
@@ -71,7 +69,7 @@ class Map(Generic[KeyT, Value]):
         self, key: KeyT, *, consistency: MapConsistency | None = None
     ) -> Value | None: ...
     @overload
-    async def get(
+    async def get[Default](
         self, key: KeyT, default: Default, *, consistency: MapConsistency | None = None
     ) -> Value | Default: ...
     async def get(
@@ -123,7 +121,7 @@ class Map(Generic[KeyT, Value]):
         await self._order.wait(encoded_key)
         return await self._encoded_keys.put((encoded_key, None, 0, 0), consistency)
 
-    async def pop(self, key: KeyT, *default: Default) -> Value | Default:
+    async def pop[Default](self, key: KeyT, *default: Default) -> Value | Default:
         """Delete a key and return its value. If it has none, return `default` or raise KeyError.
 
         In serial maps, only one of several clients gets the value.
@@ -243,7 +241,7 @@ class Map(Generic[KeyT, Value]):
 
     async def found_pages(
         self, function: str | Callable[..., Any], value: Key
-    ) -> AsyncGenerator[list[tuple[KeyT, Value]], None]:
+    ) -> AsyncGenerator[list[tuple[KeyT, Value]]]:
         """Iterate over the results of `find` in pages."""
         path = _path(function)
         form, wanted = form_of(self._codec), encode_key(value)
@@ -265,7 +263,7 @@ class Map(Generic[KeyT, Value]):
         """An alias for `resolve`."""
         return await self.resolve(unknown)
 
-    async def get_many(
+    async def get_many[AnyKey: Key](
         self, keys: Iterable[AnyKey], *, consistency: MapConsistency | None = None
     ) -> dict[AnyKey, Value]:
         """Return the values of several keys. Keys that have no value are left out."""
@@ -279,7 +277,7 @@ class Map(Generic[KeyT, Value]):
             if found is not None and found.value is not None
         }
 
-    async def put_many(
+    async def put_many[AnyKey: Key](
         self,
         items: Mapping[AnyKey, Value],
         *,
@@ -331,7 +329,7 @@ class Map(Generic[KeyT, Value]):
     @whole_or_error
     async def pages(
         self, *, consistency: MapConsistency | None = None
-    ) -> AsyncGenerator[list[tuple[KeyT, Value]], None]:
+    ) -> AsyncGenerator[list[tuple[KeyT, Value]]]:
         """Iterate over the keys and values in pages."""
         async for found in self._encoded_keys.pages(self._prefix, consistency):
             encoded_keys = [encoded_key for page in found for encoded_key in page.encoded_keys]
@@ -340,7 +338,7 @@ class Map(Generic[KeyT, Value]):
 
     def watch(
         self, *, timeout: float | None = None
-    ) -> AsyncGenerator[MapChange[KeyT, Value] | ChangesMissed, None]:
+    ) -> AsyncGenerator[MapChange[KeyT, Value] | ChangesMissed]:
         """Iterate over all changes from now on, in order for each key.
 
         You always get the latest change of a key, but earlier ones may be skipped. The first item
@@ -353,13 +351,13 @@ class Map(Generic[KeyT, Value]):
     @deprecated("use watch", category=None)
     def changes(
         self, *, timeout: float | None = None
-    ) -> AsyncGenerator[MapChange[KeyT, Value] | ChangesMissed, None]:
+    ) -> AsyncGenerator[MapChange[KeyT, Value] | ChangesMissed]:
         """Call `watch`."""
         return self.watch(timeout=timeout)
 
     def change_pages(
         self,
-    ) -> AsyncGenerator[list[MapChange[KeyT, Value] | ChangesMissed], None]:
+    ) -> AsyncGenerator[list[MapChange[KeyT, Value] | ChangesMissed]]:
         """Iterate over the changes in pages."""
         return self._encoded_keys.changes(self._prefix, self._change)
 

@@ -313,16 +313,13 @@ class MergingMap(MergingValues[KeyT]):
 
     async def pages(
         self, *, consistency: MapConsistency | None = None
-    ) -> AsyncGenerator[list[tuple[KeyT, Any]], None]:
+    ) -> AsyncGenerator[list[tuple[KeyT, Any]]]:
         """Iterate over the keys and values in pages."""
         async for page in self._states.pages(consistency=consistency):
             yield [(key, seen.value) for key, seen in page if seen.value is not None]
 
 
-Kind = TypeVar("Kind")
-
-
-def _checked(value: object, kind: type[Kind]) -> Kind:
+def _checked[Kind](value: object, kind: type[Kind]) -> Kind:
     if not isinstance(value, kind):
         raise InvalidRequest(
             f"the value is a {type(value).__name__}, not a {kind.__name__}: a value keeps the "

@@ -270,7 +270,7 @@ class MapLifecycle:
         while not storage.is_stopped:
             try:
                 await outcome_of(storage.close_gaps)
-            except (DiskFull, TableDamaged):
+            except DiskFull, TableDamaged:
                 await asyncio.sleep(RETRY_SECONDS)
             else:
                 with suppress(OSError):

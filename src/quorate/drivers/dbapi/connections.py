@@ -839,7 +839,7 @@ class Cursor:
         try:
             row = next(self._rows)
             return self._made(row) if self._converts or self.row_factory is not None else row
-        except (StopIteration, sqlite3.Error):
+        except StopIteration, sqlite3.Error:
             raise
         except BaseException as error:
             # As in `sqlite3`, a converter or a row factory may reject a row, and the rest follows.

@@ -29,7 +29,6 @@ from quorate.store.credentials import Credentials
 from quorate.store.port import Store
 
 Result = TypeVar("Result")
-Work = TypeVar("Work")
 
 KEEP_SECONDS = 300.0
 """How long a client with a local replica stays open at least, after its last connection."""
@@ -43,7 +42,7 @@ class Link(Protocol):
     interrupted: int | None = None
     """The thread that has left a call, until `settle`. The connection may still change."""
 
-    def call(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    def call[Result](self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Call a function, wait for its coroutine, and return the result."""
 
     def run(self, text: str, parameters: Parameters, *, streams: bool = False) -> Rows:
@@ -159,7 +158,7 @@ free_in_child(_lock)
 after_fork(_locking.clear)
 
 
-def _locked(work: Callable[[], Result]) -> Result:
+def _locked[Result](work: Callable[[], Result]) -> Result:
     """Call a function under the lock of `_clients`."""
     thread = threading.get_ident()
     try:
@@ -222,7 +221,7 @@ class ThreadLink(Link):
             self._leave_client()
             raise
 
-    def call(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    def call[Result](self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Call a function, wait for its coroutine, and return the result.
 
         As with a file, the exception of a signal handler leaves the transaction open.
@@ -230,7 +229,7 @@ class ThreadLink(Link):
         self._failed_commit = None
         return self._noting(self._call_on_loop, function)
 
-    def _call_on_loop(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    def _call_on_loop[Result](self, function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         # With something to undo, the thread's next call waits however long a commit takes.
         return self._portal.call(lambda: self.connection.shield(function), _undo_nothing)
 
@@ -323,7 +322,7 @@ class ThreadLink(Link):
         self.interrupted = threading.get_ident()
         self._portal.finish_later(self.connection.roll_back)
 
-    def _noting(self, call: Callable[[Work], Result], work: Work) -> Result:
+    def _noting[Work, Result](self, call: Callable[[Work], Result], work: Work) -> Result:
         try:
             return call(work)
         except QuorateError:

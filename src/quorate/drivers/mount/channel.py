@@ -99,7 +99,7 @@ class Channel:
         for _ in range(BATCH):
             try:
                 size = os.readv(self._device, [self._buffer])
-            except (BlockingIOError, FileNotFoundError):  # the latter: the call was withdrawn
+            except BlockingIOError, FileNotFoundError:  # the latter: the call was withdrawn
                 return
             except OSError as trouble:
                 self._is_mounted = trouble.errno != errno.ENODEV

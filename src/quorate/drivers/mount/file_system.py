@@ -239,7 +239,7 @@ class FileSystem:
     async def _is_in_place(self, inode: Inode) -> bool:
         try:
             await self._read_entry(inode)
-        except (FileChanged, PathMissing):
+        except FileChanged, PathMissing:
             return False
         return True
 

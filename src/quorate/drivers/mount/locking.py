@@ -114,7 +114,7 @@ class FileLocks:
                 raise Unavailable(f"no answer about the locks on {shown(self.file.editor.path)}")
             try:
                 yield
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 self._unanswered_until = time.monotonic() + QUEUED_SECONDS
                 raise
 
@@ -378,7 +378,7 @@ class Locks:
                 async with locks.changing:
                     await self._store_held(locks, is_mapped=False)
                     locks.is_retrying = False
-            except (QuorateError, OSError):
+            except QuorateError, OSError:
                 await asyncio.sleep(RETRY_SECONDS)
             else:
                 return

@@ -16,15 +16,13 @@ import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.drivers.mount.metadata import error
 from quorate.errors import OutcomeUnknown, Unavailable
 from quorate.files.client.in_doubt import HistoryGone
 from quorate.files.client.upload import PermitEnded
 from quorate.platforms import fuse
-
-Result = TypeVar("Result")
 
 ENDLESS_SECONDS: Final = 7 * 24 * 3600.0
 """The timeout of the client that changes names. PostgreSQL takes at most 24 days."""
@@ -96,7 +94,7 @@ patience_of_call: Final[ContextVar[Patience | None]] = ContextVar("patience", de
 """None unless the mount is hard."""
 
 
-async def persist(step: Callable[[], Awaitable[Result]]) -> Result:
+async def persist[Result](step: Callable[[], Awaitable[Result]]) -> Result:
     """Run a step that may be repeated. On a hard mount, repeat it until the cluster answers."""
     patience, is_logged = patience_of_call.get(), False
     while True:
@@ -114,7 +112,7 @@ async def persist(step: Callable[[], Awaitable[Result]]) -> Result:
                 raise
 
 
-async def once(change: Awaitable[Result]) -> Result:
+async def once[Result](change: Awaitable[Result]) -> Result:
     """Wait for a change that must not be repeated. Raises EIO if its outcome stays unknown."""
     if (patience := patience_of_call.get()) is None:
         return await change

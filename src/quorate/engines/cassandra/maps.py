@@ -105,7 +105,7 @@ class CassandraMaps(MapStore):
         change = partial(self._serial.change, name, write, (expected,))
         return await self._order.run(name, [write[0]], change) is not None
 
-    def scan(self, name: bytes, level: MapConsistency) -> AsyncGenerator[Entries, None]:
+    def scan(self, name: bytes, level: MapConsistency) -> AsyncGenerator[Entries]:
         """Iterate over the entries that have a value."""
         buckets = range(self._layout.buckets)
         if level is MapConsistency.SERIAL:
@@ -123,7 +123,7 @@ class CassandraMaps(MapStore):
             return await delete_each(self, name, level)
         return await self._plain.drop(name)
 
-    def changes(self, name: bytes) -> AsyncGenerator[tuple[bytes, Entry] | None, None]:
+    def changes(self, name: bytes) -> AsyncGenerator[tuple[bytes, Entry] | None]:
         """Raise UnsupportedByEngine: Cassandra tells its changes only to programs on its nodes."""
         del name
         raise UnsupportedByEngine(f"the maps in {self.url} don't support watch()")

@@ -60,7 +60,7 @@ class Scans:
 
     async def pages(
         self, name: bytes, buckets: Sequence[int], level: int
-    ) -> AsyncGenerator[Entries, None]:
+    ) -> AsyncGenerator[Entries]:
         """Iterate over the entries with a value in some buckets of a map."""
         waiting = [_Cursor(name, group, level) for group in in_groups(buckets)]
         rows = FIRST_ROWS

@@ -17,7 +17,7 @@ import struct
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from cassandra import ConsistencyLevel
 
@@ -58,7 +58,6 @@ STATEMENTS: Final = {
     "partitions": listing.STATEMENT,
 }
 
-Result = TypeVar("Result")
 Expected: TypeAlias = tuple[bytes | None] | None
 """The value that a key must have for a change, or None for any."""
 
@@ -110,7 +109,7 @@ class SerialTable:
         """Write a key if its value is as expected. Return its version, or None if it was not."""
         return await self._in_turn(name, write[0], partial(self._change, write, expected))
 
-    async def _in_turn(
+    async def _in_turn[Result](
         self, name: bytes, key: bytes, work: Callable[[Call, dict[str, Any]], Awaitable[Result]]
     ) -> Result:
         # Paxos decides for a whole partition. Rounds that overlap there make each other wait.

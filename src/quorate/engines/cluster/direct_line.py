@@ -281,7 +281,7 @@ class OpenLine:
                     if not waits_on():
                         return None
                     until = now + seconds
-        except (FrameInvalid, EOFError):
+        except FrameInvalid, EOFError:
             pass
         except OSError as error:
             if not _is_from_socket(error):
@@ -293,7 +293,7 @@ class OpenLine:
     def _receive(self) -> list[bytes]:
         try:
             received = self._socket.recv(RECEIVE_BYTES)
-        except (ssl.SSLWantReadError, BlockingIOError):
+        except ssl.SSLWantReadError, BlockingIOError:
             return []  # a part of a record, or one without data
         if not received:
             raise EOFError

@@ -277,7 +277,7 @@ class NodeLink:
     def _take(self, frame: bytes | bytearray | memoryview) -> None:
         try:
             answer = self._decode(frame)
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except msgspec.MsgspecError, ValueError, RecursionError:
             # The node also sends news of the store, for which clients have `LeaderLink`.
             return
         if type(answer) is Members:

@@ -8,7 +8,7 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Container, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorate.engines.cluster.accounts import ClusterAccounts
 from quorate.engines.cluster.health import ask_health
@@ -115,7 +115,6 @@ from quorate.store.types import (
 
 logger = logging.getLogger("quorate.client")
 
-Answer = TypeVar("Answer")
 SECOND: Final = 1_000_000_000
 DEADLINE_SECONDS: Final = 10.0
 RING_SECONDS: Final = 0.05
@@ -560,11 +559,11 @@ class ClusterStore:
         except Unavailable:
             fail(pending, None)
 
-    async def _ask(self, request: Any, answer: type[Answer]) -> Answer:
+    async def _ask[Answer](self, request: Any, answer: type[Answer]) -> Answer:
         """Send a request that may be sent again, and return its answer."""
         return await self._submit(self._asking(request, answer))
 
-    async def _ask_once(self, request: Any, answer: type[Answer]) -> Answer:
+    async def _ask_once[Answer](self, request: Any, answer: type[Answer]) -> Answer:
         """Send a request that must not be sent twice, and return its answer."""
         asking = self._asking(request, answer)
         asking[0].resend = False
@@ -576,7 +575,9 @@ class ClusterStore:
         asking[0].logins = LOGINS_MAX
         return await self._submit(asking)
 
-    def _asking(self, request: Any, answer: type[Answer]) -> tuple[Pending, asyncio.Future[Answer]]:
+    def _asking[Answer](
+        self, request: Any, answer: type[Answer]
+    ) -> tuple[Pending, asyncio.Future[Answer]]:
         self._process.check()
         _check_request(request(0))
         future: asyncio.Future[Answer] = self._loop.create_future()
@@ -603,7 +604,7 @@ class ClusterStore:
         deadline = self._clock.monotonic() + self._timeout
         return Pending(lambda number: encode(request(number)), succeed, fail, deadline), future
 
-    async def _submit(self, asking: tuple[Pending, asyncio.Future[Answer]]) -> Answer:
+    async def _submit[Answer](self, asking: tuple[Pending, asyncio.Future[Answer]]) -> Answer:
         self._link.submit(asking[0])
         return await asking[1]
 

@@ -327,7 +327,7 @@ class EtcdStore:
                     continue
         except Compacted as found:
             return found
-        except (QuorateError, TimeoutError):
+        except QuorateError, TimeoutError:
             # This user may not watch the key, or the servers are gone: the revision stays unknown.
             pass
         finally:

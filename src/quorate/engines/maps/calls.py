@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.errors import CLIENT_CLOSED, OutcomeUnknown, QuorateError, Unavailable
 from quorate.runtime.concurrency.backoff import backoff
 
 FIRST_PAUSE_SECONDS: Final = 0.005
 LONGEST_PAUSE_SECONDS: Final = 0.5
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 
 class Call:
@@ -93,7 +90,7 @@ class Turns:
         self._free.release()
 
 
-async def for_each(
+async def for_each[Item, Result](
     items: Sequence[Item], work: Callable[[Item], Awaitable[Result]], at_once: int
 ) -> list[Result]:
     """Return the result for each item. After an error it starts no more, and raises it."""

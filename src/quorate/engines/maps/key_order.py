@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from quorate.engines.maps.calls import Call
 from quorate.runtime.concurrency.tasks import ended
-
-Result = TypeVar("Result")
 
 
 class KeyOrder:
@@ -26,7 +24,7 @@ class KeyOrder:
         """The end of each key's newest write. Its result is when its queue last got an answer."""
         self._running: dict[asyncio.Future[Any], None] = {}
 
-    async def run(
+    async def run[Result](
         self, name: bytes, keys: Iterable[bytes], write: Callable[[], Awaitable[Result]]
     ) -> Result:
         """Write some keys after their earlier writes. Raises Unavailable if these get no answers.

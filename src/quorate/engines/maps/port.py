@@ -71,7 +71,7 @@ class MapStore(Protocol):
     async def compare_and_set(self, name: bytes, write: KeyWrite, expected: bytes | None) -> bool:
         """Write a key of a serial map if its value is `expected`; return True if it was."""
 
-    def scan(self, name: bytes, level: MapConsistency) -> AsyncGenerator[Entries, None]:
+    def scan(self, name: bytes, level: MapConsistency) -> AsyncGenerator[Entries]:
         """Iterate over the entries that have a value, some at a time. No key comes twice."""
 
     async def names(self) -> list[bytes]:
@@ -80,7 +80,7 @@ class MapStore(Protocol):
     async def drop(self, name: bytes, level: MapConsistency) -> bool:
         """Delete all entries of a map, and return whether it had any."""
 
-    def changes(self, name: bytes) -> AsyncGenerator[tuple[bytes, Entry] | None, None]:
+    def changes(self, name: bytes) -> AsyncGenerator[tuple[bytes, Entry] | None]:
         """Iterate over the writes from now on. None comes first, and when some may be missing.
 
         A key's newest entry may come before older ones, and more than once.

@@ -50,7 +50,7 @@ async def _open(entries: AsyncCollection[Any], name: bytes, position: Any) -> An
 
 async def follow(
     connection: Connection, entries: AsyncCollection[Any], name: bytes
-) -> AsyncGenerator[tuple[bytes, Entry] | None, None]:
+) -> AsyncGenerator[tuple[bytes, Entry] | None]:
     """Iterate as `MapStore.changes` says. It waits for a server as long as it takes."""
     stream: Any = None
     position = None

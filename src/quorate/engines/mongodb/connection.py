@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import parse_qsl
 
 import pymongo
@@ -54,8 +54,6 @@ REFUSALS: Final[dict[int | None, tuple[type[QuorateError], str]]] = {
     8000: (Refused, "refused the request"),  # Atlas, for its quotas and its roles
     14031: (DiskFull, "has no space"),
 }
-
-Result = TypeVar("Result")
 
 
 class Connection:
@@ -116,7 +114,7 @@ class Connection:
         except (errors.PyMongoError, OSError, ValueError) as error:
             raise ConfigurationError(f"can't use {self.url}: {one_line(error)}") from None
 
-    async def run(
+    async def run[Result](
         self, call: Call, request: Callable[[], Awaitable[Result]], *, writes: bool = False
     ) -> Result:
         """Return the result of a request. Raises Unavailable, OutcomeUnknown and refusals."""
@@ -137,7 +135,9 @@ class Connection:
         finally:
             self._turns.leave(answered=answered)
 
-    async def within(self, seconds: float, request: Callable[[], Awaitable[Result]]) -> Result:
+    async def within[Result](
+        self, seconds: float, request: Callable[[], Awaitable[Result]]
+    ) -> Result:
         """Return the result of one try. Raises the driver's errors, also when `close` ends it."""
         try:
             # The driver's own `close` lets a request wait for a silent server.
@@ -208,7 +208,7 @@ def _check_options(query: str, options: dict[str, str]) -> None:
     for option in filter(None, query.split("&")):
         try:
             split_options(option)
-        except (errors.PyMongoError, OSError, ValueError, TypeError):
+        except errors.PyMongoError, OSError, ValueError, TypeError:
             # Without the driver's message, which would show the value.
             raise InvalidRequest(
                 f"in the maps URL, the option {option.partition('=')[0]!r} is unknown, has an "

@@ -200,7 +200,7 @@ class MongoMaps(MapStore):
             if (entry and entry.value) != expected:
                 return False
 
-    async def scan(self, name: bytes, level: MapConsistency) -> AsyncGenerator[Entries, None]:
+    async def scan(self, name: bytes, level: MapConsistency) -> AsyncGenerator[Entries]:
         """Iterate over the entries that have a value, in the order of their keys."""
         after, end = bounds_of(name)
         while page := await self._page({"$gt": after, "$lt": end}, FIELDS, KEYS_PER_REQUEST, level):
@@ -237,7 +237,7 @@ class MongoMaps(MapStore):
         """Delete all entries of a map, and return whether it had any."""
         return await delete_each(self, name, level)
 
-    def changes(self, name: bytes) -> AsyncGenerator[tuple[bytes, Entry] | None, None]:
+    def changes(self, name: bytes) -> AsyncGenerator[tuple[bytes, Entry] | None]:
         """Iterate over the writes from now on."""
         database = self._connection.for_changes[self._database]
         entries = database.get_collection(ENTRIES, read_concern=ReadConcern("majority"))

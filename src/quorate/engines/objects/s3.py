@@ -12,7 +12,7 @@ import io
 import os
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import botocore.session
 from botocore import exceptions
@@ -52,8 +52,6 @@ BAD_SETTINGS: Final = (
     exceptions.ParamValidationError,
     ValueError,
 )
-
-Result = TypeVar("Result")
 
 
 class _Upload(io.BytesIO):
@@ -172,7 +170,7 @@ class S3Objects(ObjectStore):
         if self._client is not None:
             self._client.close()
 
-    async def _patiently(self, call: Callable[[], Result], sent: int = 0) -> Result:
+    async def _patiently[Result](self, call: Callable[[], Result], sent: int = 0) -> Result:
         try:
             return await self._threads.patiently(call, sent=sent)
         except Unavailable:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
 from types import SimpleNamespace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorate.errors import CLIENT_CLOSED, QuorateError, Unavailable
 from quorate.runtime.concurrency.backoff import backoffs
@@ -29,8 +29,6 @@ FIRST_PAUSE_SECONDS: Final = 0.1
 LAST_PAUSE_SECONDS: Final = 2.0
 TRIES_AT_ONCE: Final = 3
 """So many copies of a call may hang before its timeout ends."""
-
-Result = TypeVar("Result")
 
 
 class Threads:
@@ -56,7 +54,7 @@ class Threads:
         self.setup = threading.Lock()
         """Held by the thread that connects for all."""
 
-    async def run(self, call: Callable[..., Result], *arguments: object) -> Result:
+    async def run[Result](self, call: Callable[..., Result], *arguments: object) -> Result:
         """Return the result of a call. Raises Unavailable if it takes longer than the timeout."""
         try:
             await self._turn()
@@ -65,7 +63,9 @@ class Threads:
         except TimeoutError:
             raise self._silence() from None
 
-    async def patiently(self, call: Callable[..., Result], *given: object, sent: int = 0) -> Result:
+    async def patiently[Result](
+        self, call: Callable[..., Result], *given: object, sent: int = 0
+    ) -> Result:
         """Like `run`, but repeat a call for as long as the timeout if it fails or is throttled."""
         until, pauses = float("inf"), backoffs(FIRST_PAUSE_SECONDS, LAST_PAUSE_SECONDS)
         while True:
@@ -79,7 +79,7 @@ class Threads:
                     raise
             await asyncio.sleep(random.uniform(pause / 2, pause))  # noqa: S311  no secret
 
-    async def _transfer(self, call: Callable[[], Result], sent: int) -> Result:
+    async def _transfer[Result](self, call: Callable[[], Result], sent: int) -> Result:
         """Return the result of a call. The timeout only counts while no call has `moved` any bytes.
 
         Calls share a link, which may be slow. Buffers on the way hide the progress of the bytes
@@ -132,7 +132,7 @@ class Threads:
             if max(self._answered_at, self._moved_at) < begun and not self._sent:
                 raise TimeoutError
 
-    def _start(self, call: Callable[[], Result]) -> asyncio.Future[Result]:
+    def _start[Result](self, call: Callable[[], Result]) -> asyncio.Future[Result]:
         if self.is_closed:
             self._free.release()
             raise Unavailable(CLIENT_CLOSED)

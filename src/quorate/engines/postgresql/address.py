@@ -98,7 +98,7 @@ class Address:
             login = quote(login, safe="%:") + "@" if login else ""
             try:
                 parameters = conninfo_to_dict(f"postgresql://{login}{place}?{others}")
-            except (psycopg.Error, UnicodeError):
+            except psycopg.Error, UnicodeError:
                 pass  # its message may quote the password
             else:
                 if re.fullmatch(r"[\d,]*", str(parameters.get("port", ""))):

@@ -11,7 +11,7 @@ import asyncio
 import os
 import re
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import psycopg
 from psycopg import pq
@@ -30,8 +30,6 @@ _KEEPS_OUT: Final = re.compile(
     r'permission denied for database|not permitted to log in|pg_hba\.conf|" does not exist'
 )
 """libpq has no SQLSTATE for a failed login. In other languages, only a password is a sign."""
-
-Answer = TypeVar("Answer")
 
 
 class ConnectionFailedError(Exception):
@@ -120,7 +118,7 @@ class Connection:
         """Do the same as `run`, but return the rows of its last SELECT."""
         return await self._run(script, patience, self._rows_of)
 
-    async def _run(
+    async def _run[Answer](
         self, script: bytes, patience: float, answer_of: Callable[[list[PGresult]], Answer]
     ) -> Answer:
         if not self.is_open:

@@ -162,7 +162,7 @@ class Servers:
         """Let the store end leases, prune its tables or begin an era, if any of that is due."""
         try:
             await self.write(connection, 0, 0, b"[]", patience)
-        except (ConnectionFailedError, ScriptFailedError):
+        except ConnectionFailedError, ScriptFailedError:
             self._no_upkeep_until = self._loop.time() + UPKEEP_PAUSE_SECONDS
             raise
 

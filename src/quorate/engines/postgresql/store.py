@@ -7,7 +7,7 @@ import logging
 import secrets
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -63,8 +63,6 @@ LIMITS: Final = Limits()
 CAPABILITIES: Final = Capabilities(engine="postgresql")
 LEASE_ID_END: Final = 1 << 63
 REVISION_MAX: Final = 1 << 62
-
-Kind = TypeVar("Kind")
 
 
 class PostgreSqlStore:
@@ -309,6 +307,6 @@ class PostgreSqlStore:
             raise InvalidRequest("this store is closed: open another")
 
 
-def _as(kind: type[Kind], answer: object) -> Kind:
+def _as[Kind](kind: type[Kind], answer: object) -> Kind:
     assert isinstance(answer, kind)
     return answer

@@ -247,7 +247,7 @@ class Session:
         try:
             async with asyncio.timeout(seconds):
                 await connection.send(CLOSE)
-        except (TimeoutError, ConnectionLost):
+        except TimeoutError, ConnectionLost:
             return
         finally:
             await connection.close()

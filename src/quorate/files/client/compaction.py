@@ -57,7 +57,7 @@ GROWTH: Final = 1.25
 SAMPLES: Final = 16
 """And whenever a cut takes one of so many bytes, which are spread evenly over the extents."""
 
-Pieces: TypeAlias = AsyncGenerator[bytes | memoryview, None]
+Pieces: TypeAlias = AsyncGenerator[bytes | memoryview]
 
 
 class ExtentIO(NamedTuple):

@@ -44,7 +44,7 @@ class Place(NamedTuple):
 
 async def read_pieces(
     router: ChunkRouter, entry: Entry, start: int = 0, end: int | None = None
-) -> AsyncGenerator[bytes | memoryview, None]:
+) -> AsyncGenerator[bytes | memoryview]:
     """Give the bytes of a file from `start` to `end`, in order, with a part of 1 MiB at most.
 
     The next parts are fetched while the caller works with one. Raises FileDamaged if no node has a
@@ -66,7 +66,7 @@ async def read_pieces(
 
 async def _places(
     router: ChunkRouter, entry: Entry, start: int, end: int
-) -> AsyncGenerator[list[Place], None]:
+) -> AsyncGenerator[list[Place]]:
     """Give what the bytes from `start` to `end` of a file are, some at a time."""
     parts = list(_between(entry.slices, start, end))
     if all(part.extent < INDEXED for part in parts):
@@ -103,9 +103,7 @@ def indexes_of(router: ChunkRouter) -> IndexReader:
     return router.indexes
 
 
-async def fetch(
-    router: ChunkRouter, places: Iterable[Place]
-) -> AsyncGenerator[bytes | memoryview, None]:
+async def fetch(router: ChunkRouter, places: Iterable[Place]) -> AsyncGenerator[bytes | memoryview]:
     """Give the bytes of some places, as `read_pieces` does."""
     groups = _groups(_ranges(places, router.read_bytes))
     coming: deque[asyncio.Task[bytes | memoryview]] = deque()

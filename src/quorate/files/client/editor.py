@@ -454,17 +454,17 @@ class FileEditor:
             await compaction.run(
                 ExtentIO(self._pieces, self._store), indexes_of(self._access.router)
             )
-        except (DiskFull, FileDamaged):
+        except DiskFull, FileDamaged:
             # The user's change must not depend on older bytes, least of all if it frees space.
             if is_crowded(compaction.layout, CROWDED):
                 raise
         finally:
             self._layout, self._dead = compaction.layout, compaction.dead
 
-    def _pieces(self, parts: Sequence[Slice]) -> AsyncGenerator[bytes | memoryview, None]:
+    def _pieces(self, parts: Sequence[Slice]) -> AsyncGenerator[bytes | memoryview]:
         return fetch(self._access.router, (self._place(self._sources, part) for part in parts))
 
-    async def _store(self, pieces: AsyncGenerator[bytes | memoryview, None]) -> int:
+    async def _store(self, pieces: AsyncGenerator[bytes | memoryview]) -> int:
         upload, small = await self._begin_upload(), bytearray()
         try:
             async with aclosing(pieces):

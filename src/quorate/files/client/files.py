@@ -177,7 +177,7 @@ class FileReader:
 
     async def stream_parts(
         self, start: int = 0, end: int | None = None
-    ) -> AsyncGenerator[tuple[bytes], None]:
+    ) -> AsyncGenerator[tuple[bytes]]:
         """Iterate over these bytes in parts of up to 1 MiB, and get each in a tuple."""
         async with aclosing(self.pieces(start, end)) as pieces:
             async for piece in pieces:
@@ -185,7 +185,7 @@ class FileReader:
 
     async def pieces(
         self, start: int = 0, end: int | None = None
-    ) -> AsyncGenerator[bytes | memoryview, None]:
+    ) -> AsyncGenerator[bytes | memoryview]:
         """Iterate over the same parts as they arrived, without copying them."""
         start, stop, _ = slice(start, end).indices(self._entry.size)
         router, now = self._access.router, asyncio.get_running_loop().time
@@ -267,7 +267,7 @@ class Files:
         return [each async for each in self.each(path)]
 
     @whole_or_error
-    async def each(self, path: str = "") -> AsyncGenerator[PathInfo, None]:
+    async def each(self, path: str = "") -> AsyncGenerator[PathInfo]:
         """Iterate over a directory like `list`, without loading all entries at once."""
         async with aclosing(self.pages(path)) as pages:
             async for page in pages:
@@ -277,7 +277,7 @@ class Files:
     @whole_or_error
     async def pages(
         self, path: str = "", *, after: str = "", size: int = PAGE
-    ) -> AsyncGenerator[Listing, None]:
+    ) -> AsyncGenerator[Listing]:
         """Iterate like `each`, in pages of up to `size`, starting after the name `after`."""
         names = parse_path(path)
         directory = await self._found(names)
@@ -287,14 +287,14 @@ class Files:
             yield [_info((*names, name), found) for name, found in page]
 
     @whole_or_error
-    async def walk(self, path: str = "") -> AsyncGenerator[PathInfo, None]:
+    async def walk(self, path: str = "") -> AsyncGenerator[PathInfo]:
         """Iterate recursively over everything in a directory."""
         async with aclosing(self.all_pages(path)) as pages:
             async for page in pages:
                 for info in page:
                     yield info
 
-    async def all_pages(self, path: str = "") -> AsyncGenerator[Listing, None]:
+    async def all_pages(self, path: str = "") -> AsyncGenerator[Listing]:
         """Iterate like `walk`, in pages."""
         waiting = [path]
         while waiting:
@@ -332,7 +332,7 @@ class Files:
     @whole_or_error
     async def stream(
         self, path: str, start: int = 0, end: int | None = None
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Iterate over the bytes of a file like `read`, in parts of up to 1 MiB."""
         async with aclosing(self.stream_parts(path, start, end)) as parts:
             async for (part,) in parts:
@@ -340,7 +340,7 @@ class Files:
 
     async def stream_parts(
         self, path: str, start: int = 0, end: int | None = None
-    ) -> AsyncGenerator[tuple[bytes], None]:
+    ) -> AsyncGenerator[tuple[bytes]]:
         """Iterate like `stream`, but get each part in a tuple."""
         reader = await self.reader(path)
         try:
@@ -711,9 +711,7 @@ class Files:
         await self._tree.need_own_files()
         raise UnsupportedByEngine("these files are stored on nodes: there are no objects to adopt")
 
-    def watch(
-        self, path: str = "", *, timeout: float | None = None
-    ) -> AsyncGenerator[PathChange, None]:
+    def watch(self, path: str = "", *, timeout: float | None = None) -> AsyncGenerator[PathChange]:
         """Iterate over the changes to a directory's direct entries, from this call on.
 
         It begins in the background, before this client's next call on files. A loop ends if nothing
@@ -728,13 +726,11 @@ class Files:
             self._tree.wait_for_watch(begun)
         return changes
 
-    def change_pages(self, path: str) -> AsyncGenerator[PathChanges, None]:
+    def change_pages(self, path: str) -> AsyncGenerator[PathChanges]:
         """Iterate over lists of the changes that were committed together, from the first loop."""
         return self._change_pages(path, asyncio.Event())
 
-    async def _change_pages(
-        self, path: str, begun: asyncio.Event
-    ) -> AsyncGenerator[PathChanges, None]:
+    async def _change_pages(self, path: str, begun: asyncio.Event) -> AsyncGenerator[PathChanges]:
         names = parse_path(path)
         async with aclosing(watch_directory(self._tree, names, begun)) as batches:
             async for batch in batches:

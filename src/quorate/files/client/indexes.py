@@ -87,7 +87,7 @@ def sources_of(entry: Entry, numbers: Sequence[int] = ()) -> tuple[Sources, list
     uses: dict[int, tuple[int, ...]] = {}
     for place, row in rows.items():
         # A joined file may have an index twice, and may have dropped other extents of each.
-        uses[numbers[place]] = tuple(map(max, row, uses.get(numbers[place], row)))
+        uses[numbers[place]] = tuple(map(max, row, uses.get(numbers[place], row), strict=False))
     return Sources(dict(zip(numbers, entry.extents, strict=True)), uses), parts
 
 

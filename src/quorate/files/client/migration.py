@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from hashlib import sha256
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -48,8 +48,6 @@ FILE_KEYS: Final = (ENTRIES, WRITERS, OBJECT_KEYS)
 """How the keys begin that mean nothing without the bytes. A copy of the keys leaves them out."""
 PAGE: Final = 1_000
 AT_ONCE: Final = 8
-
-Result = TypeVar("Result")
 
 
 class FilesReport(NamedTuple):
@@ -221,7 +219,7 @@ async def _for_each(
         await _all([work(waiting) for _ in range(AT_ONCE)])
 
 
-async def _all(calls: Sequence[Awaitable[Result]]) -> list[Result]:
+async def _all[Result](calls: Sequence[Awaitable[Result]]) -> list[Result]:
     """Return the results of calls. An error ends the others."""
     tasks = [asyncio.ensure_future(call) for call in calls]
     try:
@@ -231,7 +229,7 @@ async def _all(calls: Sequence[Awaitable[Result]]) -> list[Result]:
             task.cancel()
 
 
-def _pieces(files: Files, extent: Extent) -> AsyncGenerator[bytes | memoryview, None]:
+def _pieces(files: Files, extent: Extent) -> AsyncGenerator[bytes | memoryview]:
     return fetch(files.access.router, [Place(extent, 0, extent.size)])
 
 

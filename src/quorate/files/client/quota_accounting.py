@@ -238,7 +238,7 @@ async def read_counts(store: Store, top: bytes) -> tuple[dict[bytes, KeyValue], 
 def entries_at(store: Store, revision: int) -> EntriesIn:
     """Return what iterates over directories as they were at a revision."""
 
-    async def entries_in(directory: bytes) -> AsyncGenerator[Entry, None]:
+    async def entries_in(directory: bytes) -> AsyncGenerator[Entry]:
         after, more = "", True
         while more:
             page = await store.range(content_of(directory, after, PAGE, revision))

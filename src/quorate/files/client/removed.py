@@ -35,7 +35,7 @@ def path_in(removed: Entry) -> list[str]:
 
 async def batches_of(
     store: Store, top: str, *, before: int | None = None
-) -> AsyncGenerator[list[KeyValue], None]:
+) -> AsyncGenerator[list[KeyValue]]:
     """Iterate over what was removed from a top directory, if given only `before` a revision."""
     after, more = "", True
     batch: list[KeyValue] = []

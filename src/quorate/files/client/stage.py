@@ -556,7 +556,7 @@ class Stage:
         try:
             for path in paths:
                 await self.remove_directory(path)
-        except (DirectoryNotEmpty, PathNotDirectory, PathMissing):
+        except DirectoryNotEmpty, PathNotDirectory, PathMissing:
             raise InvalidRequest(
                 f"{shown(top)} has S3 versions or unfinished uploads, which only a top directory "
                 "can have: delete them first, or move its files"

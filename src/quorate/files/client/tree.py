@@ -349,7 +349,7 @@ class Tree:
         after: str = HIDDEN,
         revision: int = 0,
         size: int = PAGE,
-    ) -> AsyncGenerator[list[tuple[str, Found]], None]:
+    ) -> AsyncGenerator[list[tuple[str, Found]]]:
         """Iterate over the names in a directory, in order, as they are at one moment.
 
         Only with `after=""` there may be a hidden one.

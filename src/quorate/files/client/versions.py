@@ -41,7 +41,7 @@ _PAGE: Final = 100
 _ID_BEGINNING: Final = re.compile(b"[0-9a-f]{16}")
 _ETAG: Final = re.compile(rb"[0-9A-Za-z-]{1,64}")
 
-Pages: TypeAlias = Callable[..., AsyncGenerator[list[tuple[str, Found]], None]]
+Pages: TypeAlias = Callable[..., AsyncGenerator[list[tuple[str, Found]]]]
 """`Tree.pages`."""
 
 
@@ -205,7 +205,7 @@ class VersionChain:
         found = await stage.find(path) if rank else None
         return Version(path, found) if found and Version(path, found).id == NULL else None
 
-    async def _older(self, stage: Stage, size: int = _PAGE) -> AsyncGenerator[Version, None]:
+    async def _older(self, stage: Stage, size: int = _PAGE) -> AsyncGenerator[Version]:
         """Iterate over all versions but the newest one, from new to old."""
         hidden = await stage.find(self._hidden)
         if hidden is None or not hidden.revision:

@@ -47,7 +47,7 @@ async def _open(tree: Tree, path: Path) -> tuple[bytes, Watch]:
 
 async def watch_directory(
     tree: Tree, path: Path, begun: asyncio.Event
-) -> AsyncGenerator[WatchBatch, None]:
+) -> AsyncGenerator[WatchBatch]:
     """Iterate over the changes in a directory. Raises PathMissing once it has left `path`.
 
     Sets `begun` as soon as no later change can be missed.

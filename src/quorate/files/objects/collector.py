@@ -116,7 +116,7 @@ class Collector:
                 await self._binding.need_ownership()
                 async with election:
                     await self._lead(election)
-            except (ConfigurationError, PermissionDenied, StoreSealed):
+            except ConfigurationError, PermissionDenied, StoreSealed:
                 raise
             except QuorateError as error:
                 if (task := asyncio.current_task()) is not None and task.cancelling():

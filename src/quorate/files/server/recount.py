@@ -79,7 +79,7 @@ def _correction(history: History, top: KeyValue, missing: Usage) -> Commit:
 
 
 def _entries_at(history: History, revision: int) -> EntriesIn:
-    async def entries_in(directory: bytes) -> AsyncGenerator[Entry, None]:
+    async def entries_in(directory: bytes) -> AsyncGenerator[Entry]:
         async for version in _versions_in(history, directory, revision):
             yield decode_entry(version.value)
 
@@ -88,7 +88,7 @@ def _entries_at(history: History, revision: int) -> EntriesIn:
 
 async def _versions_in(
     history: History, directory: bytes, revision: int
-) -> AsyncGenerator[KeyValue, None]:
+) -> AsyncGenerator[KeyValue]:
     inside = content_of(directory)
     start = inside.start
     while found := list(islice(history.versions_at(start, inside.end, revision), SLICE)):

@@ -78,6 +78,6 @@ class Scrubber:
         if progress != self._saved:
             try:
                 await self._service.set_note(NOTE, msgspec.msgpack.encode(progress))
-            except (StorageError, OSError):
+            except StorageError, OSError:
                 return  # the disk may be full, which is no reason to stop reading
             self._saved = progress

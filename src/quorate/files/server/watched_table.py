@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from quorate.errors import TableDamaged
 from quorate.runtime.ports import Gap, Table
-
-Result = TypeVar("Result")
 
 
 class WatchedTable(Table):
@@ -20,7 +17,7 @@ class WatchedTable(Table):
         """Set it before a salvage, which nobody may disturb: all calls then raise TableDamaged."""
         self._table = table
 
-    def _watch(self, call: Callable[..., Result], *arguments: object) -> Result:
+    def _watch[Result](self, call: Callable[..., Result], *arguments: object) -> Result:
         if self.is_barred:
             raise TableDamaged(f"{self.damage}; it is being repaired")
         try:

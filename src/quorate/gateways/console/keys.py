@@ -123,7 +123,7 @@ class ListVersions(Call, frozen=True):
         while len(versions) < VERSIONS_MAX:
             try:
                 found = await client.kv.get(self.key, revision=revision)
-            except (Compacted, FutureRevision):
+            except Compacted, FutureRevision:
                 break
             if found is None:
                 break

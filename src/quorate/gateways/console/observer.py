@@ -148,13 +148,13 @@ class Observer:
             status = await probe(
                 member.address, own.cluster_id, tls=tls, patience=PROBE_TIMEOUT_SECONDS
             )
-        except (QuorateError, OSError):
+        except QuorateError, OSError:
             return None, {}
         try:
             found = await metrics_at(
                 member.address, own.cluster_id, tls=tls, patience=PROBE_TIMEOUT_SECONDS
             )
-        except (QuorateError, OSError):  # it may be of an older version
+        except QuorateError, OSError:  # it may be of an older version
             found = {}
         return status, found
 

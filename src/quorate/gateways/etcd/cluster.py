@@ -82,7 +82,7 @@ class MemberProbes:
             return await probe(
                 member.address, self._cluster, tls=self._tls, patience=PROBE_TIMEOUT_SECONDS
             )
-        except (QuorateError, OSError):
+        except QuorateError, OSError:
             return None
 
 

@@ -110,7 +110,7 @@ class LocalReads:
         try:
             async with asyncio.timeout(LEADER_SECONDS):
                 return await self._store.range(query, consistency=consistency)
-        except (TimeoutError, Unavailable):
+        except TimeoutError, Unavailable:
             return await self._read_here(query)
 
     async def _lead(self, query: Range) -> RangeResult | None:

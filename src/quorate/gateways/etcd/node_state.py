@@ -321,5 +321,5 @@ async def _receive(reader: asyncio.StreamReader) -> bytes | None:
     try:
         size: int = HEADER.unpack(await reader.readexactly(HEADER_SIZE))[0]
         return await reader.readexactly(size)
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         return None

@@ -206,7 +206,7 @@ class Brokers:
         tls = self._node.config.tls
         try:
             status = await probe(member.address, self.cluster_id, tls=tls, patience=PROBE_SECONDS)
-        except (QuorateError, OSError):
+        except QuorateError, OSError:
             before = self._gateways.pop(member.id, "")
         else:
             before = self._gateways.get(member.id, "")

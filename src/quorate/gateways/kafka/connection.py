@@ -65,7 +65,7 @@ class Connection:
             while not self._caller.is_closed:
                 await self._pipeline.wait_for_room()
                 await self._handle(await self._read_frame())
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             pass
         finally:
             self._deadline = 0.0

@@ -72,7 +72,7 @@ class MetadataApi:
         try:
             async with asyncio.timeout(DESCRIBE_SECONDS):
                 topics = await describe(caller, names)
-        except (TimeoutError, QuorateError):
+        except TimeoutError, QuorateError:
             topics = self._known_topics(caller, names)
         topics.update({name: told_apart(name, each) for name, each in topics.items()})
         if request.allow_auto_topic_creation:

@@ -192,7 +192,7 @@ class OffsetsApi:
             _, _, topic, index = parse_key(each.key)
             try:
                 place, committed = (topic, int(index)), decode_committed(each.value)
-            except (ValueError, msgspec.DecodeError):
+            except ValueError, msgspec.DecodeError:
                 continue  # somebody has written there by hand
             if max(abs(place[1]), abs(committed.epoch), abs(committed.offset) >> 32) < 2**31:
                 offsets[place] = committed

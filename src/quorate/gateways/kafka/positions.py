@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from quorate.codecs.kafka import requests, responses
 from quorate.codecs.kafka.error_codes import ErrorCode
@@ -26,7 +26,6 @@ EARLIEST: Final = -2
 LEADER_EPOCH: Final = 0
 """Only committed batches are read, so a log is never truncated, and needs no other epoch."""
 
-Outcome = TypeVar("Outcome", PartitionInfo, Written)
 _Parts: TypeAlias = Sequence[tuple[Partition, int]]
 
 
@@ -148,7 +147,7 @@ async def _trim(broker: Broker, shard: int, parts: _Parts) -> Sequence[Written]:
     return await broker.write(shard, [Trim(*each) for each in parts], retries=is_exact)
 
 
-async def _ask_shards(
+async def _ask_shards[Outcome: (PartitionInfo, Written)](
     catalog: Catalog,
     caller: Caller,
     wanted: Sequence[tuple[str, int, int]],

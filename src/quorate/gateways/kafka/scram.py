@@ -61,5 +61,5 @@ def _unescaped(name: str) -> str:
 def _decoded(text: str) -> bytes:
     try:
         return b64decode(text)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return b""

@@ -61,7 +61,7 @@ class Batons:
             signature, content = signed[:SIGNATURE_BYTES], signed[SIGNATURE_BYTES:]
             if hmac.compare_digest(signature, self._sign(content)):
                 return _DECODER.decode(content)
-        except (ValueError, msgspec.DecodeError):
+        except ValueError, msgspec.DecodeError:
             pass
         raise HranaError(
             "BATON_INVALID",

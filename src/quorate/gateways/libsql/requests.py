@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Final, TypeAlias, TypeVar
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
@@ -22,7 +22,6 @@ _UP_TO_SURROGATE: Final = re.compile(
 )
 
 Id: TypeAlias = Annotated[int, msgspec.Meta(ge=-(1 << 31), lt=1 << 31)]
-Message = TypeVar("Message")
 
 
 class Tagged(msgspec.Struct, tag_field="type", kw_only=True):
@@ -233,7 +232,9 @@ SOCKET_MESSAGE: Final[msgspec.json.Decoder[Hello | Numbered]] = msgspec.json.Dec
 )
 
 
-def decode(decoder: msgspec.json.Decoder[Message], content: bytes | bytearray | str) -> Message:
+def decode[Message](
+    decoder: msgspec.json.Decoder[Message], content: bytes | bytearray | str
+) -> Message:
     """Return the message that some JSON stands for. Raises ProtocolError."""
     try:
         try:

@@ -224,7 +224,7 @@ class Authorizer:
 
     async def _authors(
         self, action: str, main: str, asked: Question
-    ) -> AsyncGenerator[tuple[str, bool], None]:
+    ) -> AsyncGenerator[tuple[str, bool]]:
         bucket, user = (await self.bucket(asked.bucket))[0], self.caller.user
         assert bucket is not None
         notes = bucket.attributes

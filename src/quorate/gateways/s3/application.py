@@ -70,7 +70,7 @@ class Application:
                 asked = f"{request.method} {request.raw_path.partition('?')[0]}"
                 event: audit.Event = "login failed" if origin.claim else "denied"
                 origin.record(event, **origin.claim, request=asked, reason=error.code)
-        except (ConnectionError, web.RequestPayloadError):
+        except ConnectionError, web.RequestPayloadError:
             error = S3Error("IncompleteBody", "the connection was closed in the middle of the body")
         except UnicodeError:
             error = S3Error("InvalidRequest", "the request has text that is not UTF-8")

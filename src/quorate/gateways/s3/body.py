@@ -136,7 +136,7 @@ class Body:
                     raise S3Error("EntityTooLarge", "the body is too long for this request")
         return bytes(read)
 
-    async def pieces(self) -> AsyncGenerator[bytes, None]:
+    async def pieces(self) -> AsyncGenerator[bytes]:
         """Iterate over the bytes. Raises S3Error at the end if others were sent."""
         if self._file is None:
             await ask_for_body(self._request)
@@ -171,7 +171,7 @@ class Body:
             for digest in digests:
                 digest.update(piece)
 
-    async def _plain(self) -> AsyncGenerator[bytes, None]:
+    async def _plain(self) -> AsyncGenerator[bytes]:
         file, content = self._file, self._content
         if file is not None:
             while piece := await file.read(PIECE_BYTES):
@@ -185,7 +185,7 @@ class Body:
         if (error := content.exception()) is not None:
             raise error
 
-    async def _chunks(self) -> AsyncGenerator[bytes, None]:
+    async def _chunks(self) -> AsyncGenerator[bytes]:
         seal = None if self._payload == UNSIGNED_TRAILER else self._seal
         left = -1
         while left:
@@ -231,7 +231,7 @@ class Body:
     async def _line(self) -> bytes:
         try:
             return (await arrival(self._content.readline())).rstrip(b"\r\n")
-        except (ValueError, LineTooLong):
+        except ValueError, LineTooLong:
             raise S3Error("IncompleteBody", "a chunk header is too long") from None
 
     def _expect(self, name: str, value: str, *, in_url: bool = False) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from aiohttp import web
@@ -29,7 +29,6 @@ from quorate.gateways.s3.policy_keys import facts_of
 from quorate.gateways.s3.snapshots import Snapshot, at_one_revision
 from quorate.gateways.s3.versions import Versions
 
-T = TypeVar("T")
 _OF_VERSIONS: Final = {
     each.replace("Version", ""): each for each in ON_OBJECTS if "Version" in each
 }
@@ -114,7 +113,7 @@ class Call(NamedTuple):
         """Return a reader of a version, whose `info` has the note of its ETag."""
         return self.files.reader_of(path, with_etag(found))
 
-    async def at_one_revision(self, read: Callable[[Snapshot], Awaitable[T]]) -> T:
+    async def at_one_revision[T](self, read: Callable[[Snapshot], Awaitable[T]]) -> T:
         """Return what `read` finds in the bucket as it is now. Raises S3Error."""
         past = await self.gate.reader_of_the_past(self.author, self.bucket)
         return await at_one_revision(self.files.tree.store, self.bucket, read, past)

@@ -46,7 +46,7 @@ def rules_in(notes: Mapping[str, bytes]) -> tuple[Rule, ...]:
 def _stored(packed: bytes) -> tuple[Rule, ...]:
     try:
         return tuple(map(_checked, msgspec.json.decode(packed, type=tuple[Rule, ...])))
-    except (msgspec.DecodeError, UnicodeError, S3Error):
+    except msgspec.DecodeError, UnicodeError, S3Error:
         return ()
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from quorate.files.client.tree import HIDDEN, Found
 from quorate.files.client.versions import (
@@ -24,7 +24,6 @@ from quorate.store.port import Store
 LAST: Final = "\U0010ffff"
 """What comes after every other character."""
 _PAGE: Final = 100
-T = TypeVar("T")
 
 
 class Listed(NamedTuple):
@@ -44,7 +43,7 @@ class Start(NamedTuple):
 
 async def all_versions(
     snapshot: Snapshot, prefix: str, start: Start, size: int
-) -> AsyncGenerator[Listed, None]:
+) -> AsyncGenerator[Listed]:
     """Iterate over the versions after `start`, and read up to `size` at once."""
     objects, others = (each(snapshot, prefix, start, size) for each in (_newest, _older))
     async with aclosing(objects), aclosing(others):
@@ -64,7 +63,7 @@ async def all_versions(
 
 async def versions_in_pages(
     store: Store, bucket: str, prefix: str, size: int
-) -> AsyncGenerator[Listed, None]:
+) -> AsyncGenerator[Listed]:
     """Iterate over all versions. Each page is read as it is then, so the reader may be slow."""
     start = Start()
 
@@ -102,7 +101,7 @@ async def _identified(snapshot: Snapshot, newest: Listed) -> Listed:
     return newest
 
 
-async def _hidden_of(snapshot: Snapshot, key: str, size: int) -> AsyncGenerator[Version, None]:
+async def _hidden_of(snapshot: Snapshot, key: str, size: int) -> AsyncGenerator[Version]:
     """Iterate over the versions of one key in the hidden directory."""
     directory = await snapshot.find([HIDDEN])
     if directory is None:
@@ -114,7 +113,7 @@ async def _hidden_of(snapshot: Snapshot, key: str, size: int) -> AsyncGenerator[
             yield Version((snapshot.bucket, HIDDEN, name), found)
 
 
-async def first_of(items: AsyncGenerator[T, None], count: int) -> list[T]:
+async def first_of[T](items: AsyncGenerator[T], count: int) -> list[T]:
     """Return up to `count` items, at least 1, and close their generator."""
     taken: list[T] = []
     async with aclosing(items):
@@ -127,7 +126,7 @@ async def first_of(items: AsyncGenerator[T, None], count: int) -> list[T]:
 
 async def _newest(
     snapshot: Snapshot, prefix: str, start: Start, size: int
-) -> AsyncGenerator[Listed, None]:
+) -> AsyncGenerator[Listed]:
     finder = KeyFinder(snapshot, prefix, start.key)
     if start.rank:
         # If newer versions were deleted since the last page, one that is still to come has moved.
@@ -147,7 +146,7 @@ def _listed(bucket: str, key: str, found: Found) -> Listed:
 
 async def _older(
     snapshot: Snapshot, prefix: str, start: Start, size: int
-) -> AsyncGenerator[Listed, None]:
+) -> AsyncGenerator[Listed]:
     """Iterate over what is in the hidden directory: see `versions`."""
     hidden = (snapshot.bucket, HIDDEN)
     directory = await snapshot.find([HIDDEN])
@@ -171,7 +170,7 @@ async def _older(
                 yield Listed(key, Version((*hidden, name), found), is_latest)
 
 
-async def _next(items: AsyncGenerator[T, None]) -> T | None:
+async def _next[T](items: AsyncGenerator[T]) -> T | None:
     """Return the next one, or None. `anext` with a default fails in some versions of Python."""
     async for item in items:
         return item

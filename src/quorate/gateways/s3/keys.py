@@ -234,7 +234,7 @@ class KeyFinder:
             key = base + version.key[_NAME:]
             try:
                 entry, text = decode_entry(version.value), key.decode()
-            except (InvalidRequest, UnicodeDecodeError):
+            except InvalidRequest, UnicodeDecodeError:
                 continue
             revision = entry.written or version.mod_revision
             if entry.kind is file:

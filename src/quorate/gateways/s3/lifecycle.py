@@ -80,7 +80,7 @@ def rules_in(notes: Mapping[str, bytes]) -> tuple[Rule, ...]:
 def _stored(packed: bytes) -> tuple[Rule, ...]:
     try:
         return msgspec.json.decode(packed, type=tuple[Rule, ...])
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return ()
 
 

@@ -31,7 +31,7 @@ async def metadata_of(call: Call, key: str, entry: Entry, version: str = "") -> 
         shown = {name: text_in(notes, name) for name in notes if name in KEPT and name != "expires"}
         for name in filter(_ELEMENT.fullmatch, notes):
             shown["-".join(map(str.capitalize, name.split("-")))] = text_in(notes, name)
-        elements["UserMetadata"] = {TYPE: DEFAULT_TYPE} | shown
+        elements["UserMetadata"] = {TYPE: DEFAULT_TYPE, **shown}
     if TAGS in notes and await call.allows("GetObjectTagging", entry):
         elements["UserTags"] = text_in(notes, TAGS)
     return elements

@@ -84,7 +84,7 @@ def milliseconds_in(text: str) -> int | None:
     try:
         time = datetime.fromisoformat(text.strip())
         return (time.replace(tzinfo=time.tzinfo or UTC) - EPOCH) // timedelta(milliseconds=1)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

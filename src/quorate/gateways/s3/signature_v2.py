@@ -56,7 +56,7 @@ class SignatureV2(NamedTuple):
         if not self.is_url:
             try:
                 signed = parsedate_to_datetime(self.time)
-            except (ValueError, OverflowError):
+            except ValueError, OverflowError:
                 raise S3Error("AccessDenied", "the request has no valid Date") from None
             if signed.year < 1970:
                 raise S3Error("AccessDenied", "the request has no valid Date")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -21,7 +21,6 @@ from quorate.store.types import KeyValue, Range, RangeResult
 
 TRIES: Final = 5
 """How often reading starts again because the store has dropped the revision."""
-T = TypeVar("T")
 
 
 class Snapshot:
@@ -54,7 +53,7 @@ class Snapshot:
 
     async def names(
         self, directory: bytes, size: int, after: str = HIDDEN
-    ) -> AsyncGenerator[tuple[str, Found], None]:
+    ) -> AsyncGenerator[tuple[str, Found]]:
         """Iterate over the names in a directory, and read up to `size` at once."""
         while True:
             page = await self.range(content_of(directory, after, size))
@@ -65,7 +64,7 @@ class Snapshot:
                 return
 
 
-async def at_one_revision(
+async def at_one_revision[T](
     store: Store, bucket: str, read: Callable[[Snapshot], Awaitable[T]], past: Store | None = None
 ) -> T:
     """Return what `read` finds in a bucket as it is now. Raises S3Error if there is none.

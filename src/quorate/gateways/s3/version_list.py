@@ -104,7 +104,7 @@ async def _start_of(call: Call) -> Start:
 
 async def _groups(
     call: Call, snapshot: Snapshot, start: Start, size: int
-) -> AsyncGenerator[Listed | Group, None]:
+) -> AsyncGenerator[Listed | Group]:
     """Iterate over the versions after `start`, and over groups of keys if there is a delimiter."""
     prefix, delimiter = call.query.get("prefix", ""), call.query.get("delimiter", "")
     last = ""

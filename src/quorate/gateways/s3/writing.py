@@ -181,7 +181,7 @@ async def copy_object(call: Call) -> web.StreamResponse:
         if source.files is not call.files or is_directory(source.key):
             raise _NotSharedError  # noqa: TRY301  the same goes for both reasons
         revision = await call.files.tree.change(share, [versions.path])
-    except (PermissionDenied, _NotSharedError):
+    except PermissionDenied, _NotSharedError:
         # Sharing the bytes changes the source's entry, which this user may only read.
         found = await find_source(source)
         notes, about = await _notes_of_copy(call, source, found), found.about

@@ -294,7 +294,7 @@ class Replica(Protocol):
         Raises DiskFull, SnapshotDamaged and StorageFailed.
         """
 
-    async def export(self, write: Callable[[Iterable[bytes]], Result]) -> Result:
+    async def export[Result](self, write: Callable[[Iterable[bytes]], Result]) -> Result:
         """Call `write` in a thread with the state, for another node. Raises as `checkpoint`."""
 
     async def install(self, base: Base, parts: Iterable[bytes]) -> None:

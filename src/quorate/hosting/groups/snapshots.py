@@ -64,7 +64,7 @@ class ReplicaSnapshots(GroupSnapshots):
         try:
             await self._replica.checkpoint(_base_of(self._position()))
             self._evict_covered()
-        except (DiskFull, SnapshotDamaged):
+        except DiskFull, SnapshotDamaged:
             await asyncio.sleep(DISK_FULL_RETRY_SECONDS)
         finally:
             self._taking = False

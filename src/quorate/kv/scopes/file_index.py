@@ -70,7 +70,7 @@ def read_entry(value: bytes) -> Entry | None:
     """Return the entry that a value encodes, or None."""
     try:
         return _decode(value)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 

@@ -67,7 +67,7 @@ def name_in(value: bytes) -> bytes | None:
     """Return the name in the record of a transaction, or None if this is no record."""
     try:
         record = _decode(value)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
     return record.name.encode() if 0 <= record.began_ms < _TIME_MS_END else None
 

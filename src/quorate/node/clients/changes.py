@@ -110,7 +110,7 @@ def _of_access_key(key: bytes, value: bytes, before: bytes) -> Iterator[Change]:
 def _owner_in(value: bytes) -> str:
     try:
         return decode_key(value).user
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return ""
 
 

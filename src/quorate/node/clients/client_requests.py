@@ -334,7 +334,7 @@ class ClientRequests:
         """Handle one request, from any kind of buffer. Return False if the connection ends."""
         try:
             request = decode_request(frame)
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except msgspec.MsgspecError, ValueError, RecursionError:
             request = None
         kind = type(request)
         if request is None or (is_recalled and kind is Recall):
@@ -529,7 +529,7 @@ class ClientRequests:
             return
         try:
             commands = decode_commands(request.body)
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except msgspec.MsgspecError, ValueError, RecursionError:
             commands = []  # the machine refuses it
         try:
             visits = visits_of_write(commands, self._machine.history)

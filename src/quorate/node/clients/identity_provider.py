@@ -200,7 +200,7 @@ def _from_jwks(text: str) -> list[PublicKey]:
         try:
             key = import_jwt().PyJWK({name: each[name] for name in each if name != "alg"}).key
             algorithms = tuple(e for e in _algorithms_of(key) if each.get("alg", e) == e)
-        except (ValueError, TypeError, KeyError, import_jwt().PyJWTError):
+        except ValueError, TypeError, KeyError, import_jwt().PyJWTError:
             # One odd key must not hold up a rotation. The error may quote it, and it may be secret.
             faults.append(f"the key {each.get('kid')!r} is no public RSA, EC or Ed25519 key")
         else:

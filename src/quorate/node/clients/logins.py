@@ -108,7 +108,7 @@ class Logins:
         jwt, now = import_jwt(), self._now()
         try:
             is_own = jwt.get_unverified_header(token).get("alg") == _OWN
-        except (jwt.PyJWTError, ValueError, RecursionError):
+        except jwt.PyJWTError, ValueError, RecursionError:
             raise Unauthenticated("the token is not valid for this cluster: it is no JWT") from None
         if is_own:
             claims = decode_claims(token, self._machine.accounts.secret, (_OWN,))

@@ -8,7 +8,7 @@ is theirs, and is taken as it is.
 from __future__ import annotations
 
 from contextlib import closing
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from google_crc32c import value as checksum
@@ -21,10 +21,8 @@ COPY: Final = ".copy"
 _BITS: Final = 32
 _BLANKS: Final = bytes.maketrans(b"01", b" \t")
 
-Content = TypeVar("Content")
 
-
-def read_json(files: Files, path: str, kind: type[Content]) -> Content | None:
+def read_json[Content](files: Files, path: str, kind: type[Content]) -> Content | None:
     """Return a file's content, or None if it does not exist.
 
     Raises OSError, and ConfigurationError if it is damaged and so is its copy.

@@ -294,5 +294,5 @@ def _read(member: Member | None) -> NodeMetadata:
     """Return a member's metadata; the default if it can't be decoded."""
     try:
         return _decode_about(member.metadata) if member is not None else NodeMetadata()
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return NodeMetadata()

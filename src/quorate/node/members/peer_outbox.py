@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Hashable, Iterator, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 import msgspec
 
@@ -50,7 +50,7 @@ class PeerOutbox:
         kind = type(message)
         if kind in RECOVERY_MESSAGES:
             if self._links is not None:
-                frame = (group, kind), _encode([(group, message)])
+                frame = cast("Hashable", (group, kind)), _encode([(group, message)])
                 self._count(node, self._links.queue(node, [frame], for_recovery=True))
             return
         if not self._scheduled:

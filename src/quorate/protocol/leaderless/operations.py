@@ -296,7 +296,7 @@ class ReadOperation(QuorumRead[Fetched]):
         if all(answer == first for answer in answers):
             self._end(Ending(Result.DONE, first), output)
             return
-        self._newest = tuple(map(self._newest_of, keys, zip(*answers, strict=True)))
+        self._newest = tuple(map(self._newest_of, keys, zip(*answers, strict=True), strict=False))
         for node, records in zip(self._found, answers, strict=True):
             lacking = tuple(
                 (key, wanted)

@@ -17,7 +17,6 @@ from quorate.runtime.concurrency.tasks import ended, ignore_error
 from quorate.runtime.interpreter.process_bound import OwningProcess, not_picklable
 
 Item = TypeVar("Item")
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 CUT_SHORT: Final = (
     "this iteration was interrupted or has failed, so the rest of its items would be missing: "
@@ -26,7 +25,7 @@ CUT_SHORT: Final = (
 
 
 @not_picklable
-class Changes(AsyncGenerator[Item, None], Generic[Item]):
+class Changes(AsyncGenerator[Item], Generic[Item]):
     """Iterates over the items of `pages`.
 
     A deadline that ends a call would also end a plain generator, with what it was about to return.
@@ -39,7 +38,7 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
 
     def __init__(
         self,
-        pages: AsyncGenerator[list[Item], None],
+        pages: AsyncGenerator[list[Item]],
         timeout: float | None,
         is_moving: Callable[[], bool] | None = None,
     ) -> None:
@@ -113,22 +112,22 @@ class Changes(AsyncGenerator[Item, None], Generic[Item]):
                 self._next.get_loop().call_soon_threadsafe(self._next.cancel)
 
 
-def whole_or_error(function: Function) -> Function:
+def whole_or_error[Function: Callable[..., Any]](function: Function) -> Function:
     """Decorate an async generator, so that it raises InvalidRequest after a cancelled `anext`.
 
     The cancellation ends it, and it would otherwise seem to be complete.
     """
 
     @wraps(function)
-    def start(*given: object, **named: object) -> AsyncGenerator[Any, None]:
+    def start(*given: object, **named: object) -> AsyncGenerator[Any]:
         return _WholeOrError(function(*given, **named))
 
     return cast("Function", start)
 
 
 @not_picklable
-class _WholeOrError(AsyncGenerator[Item, None]):
-    def __init__(self, items: AsyncGenerator[Item, None]) -> None:
+class _WholeOrError(AsyncGenerator[Item]):
+    def __init__(self, items: AsyncGenerator[Item]) -> None:
         self._items = items
         self._is_cut = False
 
@@ -152,14 +151,14 @@ class _WholeOrError(AsyncGenerator[Item, None]):
         await self._items.aclose()
 
 
-async def singly(items: AsyncGenerator[Item, None]) -> AsyncGenerator[list[Item], None]:
+async def singly[Item](items: AsyncGenerator[Item]) -> AsyncGenerator[list[Item]]:
     """Give each item as a page of its own."""
     async with aclosing(items):
         async for item in items:
             yield [item]
 
 
-async def _next_of(pages: AsyncGenerator[list[Item], None]) -> list[Item]:
+async def _next_of[Item](pages: AsyncGenerator[list[Item]]) -> list[Item]:
     async for page in pages:
         if page:
             return page

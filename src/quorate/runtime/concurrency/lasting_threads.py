@@ -10,9 +10,7 @@ import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 
 class LastingExecutor(ThreadPoolExecutor):
@@ -20,7 +18,9 @@ class LastingExecutor(ThreadPoolExecutor):
 
     _is_closed = False
 
-    def submit(self, fn: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
+    def submit[Result](
+        self, fn: Callable[..., Result], /, *args: Any, **kwargs: Any
+    ) -> Future[Result]:
         """Start a call. Raises RuntimeError after `shutdown`."""
         future: Future[Result] = Future()
         # A pool that fails to start a thread has queued the call nevertheless.
@@ -51,7 +51,7 @@ class LastingExecutor(ThreadPoolExecutor):
         super().shutdown(wait)
 
 
-def start_thread(call: Callable[[], Result]) -> Future[Result]:
+def start_thread[Result](call: Callable[[], Result]) -> Future[Result]:
     """Start a call in a thread of its own."""
     executor = LastingExecutor(1, "quorate-call")
     try:
@@ -60,6 +60,6 @@ def start_thread(call: Callable[[], Result]) -> Future[Result]:
         executor.shutdown(wait=False)
 
 
-async def in_thread(call: Callable[[], Result]) -> Result:
+async def in_thread[Result](call: Callable[[], Result]) -> Result:
     """Return the result of a rare call that blocks."""
     return await asyncio.wrap_future(start_thread(call))

@@ -12,9 +12,7 @@ import logging
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Final, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any, Final
 
 
 class TaskScope:
@@ -42,7 +40,9 @@ class TaskScope:
         """Whether it takes no more tasks."""
         return self._closed
 
-    def spawn(self, coroutine: Coroutine[Any, Any, Result], name: str) -> asyncio.Task[Result]:
+    def spawn[Result](
+        self, coroutine: Coroutine[Any, Any, Result], name: str
+    ) -> asyncio.Task[Result]:
         """Start a task. Raises an error after `close`, and RuntimeError if no event loop runs."""
         if self._closed:
             coroutine.close()
@@ -67,7 +67,7 @@ class TaskScope:
         self.spawn(coroutine, name)
         return True
 
-    async def wait(self, task: asyncio.Task[Result]) -> Result:
+    async def wait[Result](self, task: asyncio.Task[Result]) -> Result:
         """Return the result of a task of this scope, which goes on if the caller is cancelled.
 
         If `close` cancels the task, this raises the same error as `spawn` then.
@@ -111,7 +111,7 @@ def logged_by(logger: logging.Logger) -> Callable[[str, BaseException], None]:
     return lambda name, error: logger.error("the background task %s failed", name, exc_info=error)
 
 
-def resolve(future: asyncio.Future[Result], result: Result) -> None:
+def resolve[Result](future: asyncio.Future[Result], result: Result) -> None:
     """Set the result of a future, unless it is done, as when its waiter was cancelled."""
     if not future.done():
         future.set_result(result)
@@ -123,7 +123,7 @@ def ignore_error(future: asyncio.Future[Any]) -> None:
         future.exception()
 
 
-def shielded(work: Awaitable[Result]) -> asyncio.Future[Result]:
+def shielded[Result](work: Awaitable[Result]) -> asyncio.Future[Result]:
     """Return a future with the outcome of `work`, which goes on if that future is cancelled.
 
     On Python 3.14, `asyncio.shield` reports a later error of the work as an uncaught one, even if
@@ -201,7 +201,7 @@ async def end_process(process: asyncio.subprocess.Process, seconds: float) -> No
         await process.wait()
 
 
-async def result_of(begin: Callable[[Callable[[Result], None]], object]) -> Result:
+async def result_of[Result](begin: Callable[[Callable[[Result], None]], object]) -> Result:
     """Call `begin` with a callback, and return the value that the callback gets."""
     told: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
 
@@ -253,7 +253,9 @@ def current_owner() -> object:
     return _OWNERS.get(task, task)
 
 
-async def in_the_name_of(owner: object, function: Callable[[], Awaitable[Result]]) -> Result:
+async def in_the_name_of[Result](
+    owner: object, function: Callable[[], Awaitable[Result]]
+) -> Result:
     """Await `function()`. Meanwhile, `current_owner` returns `owner` in this task."""
     task = asyncio.current_task()
     assert task is not None

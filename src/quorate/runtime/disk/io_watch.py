@@ -6,11 +6,10 @@ import math
 from collections.abc import Callable
 from itertools import count
 from threading import get_ident
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.runtime.concurrency.idle_timer import IdleTimer
 
-Result = TypeVar("Result")
 TICK_SECONDS: Final = 2.0
 HANG_TICKS: Final = 5
 HANGS: Final = f"its disk has not answered for {TICK_SECONDS * HANG_TICKS:g} s"
@@ -30,7 +29,7 @@ class PendingIo:
     def __exit__(self, *_: object) -> None:
         self.calls.pop(get_ident(), None)
 
-    def run(self, function: Callable[..., Result], *arguments: object) -> Result:
+    def run[Result](self, function: Callable[..., Result], *arguments: object) -> Result:
         """Make a call that does nothing but use the disk."""
         with self:
             return function(*arguments)

@@ -18,12 +18,9 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from quorate.errors import InvalidRequest
-
-Arguments = ParamSpec("Arguments")
-Result = TypeVar("Result")
 
 
 class WrongKindError(InvalidRequest):
@@ -43,7 +40,9 @@ def refuse_unless_plain(function: object, name: str) -> None:
         raise _async_refusal(name)
 
 
-def plain_function(function: Callable[Arguments, Result], name: str) -> Callable[Arguments, Result]:
+def plain_function[**Arguments, Result](
+    function: Callable[Arguments, Result], name: str
+) -> Callable[Arguments, Result]:
     """Return a function for a caller that can't await. It raises InvalidRequest if it had to."""
     refuse_unless_plain(function, name)
 
@@ -59,7 +58,7 @@ def plain_function(function: Callable[Arguments, Result], name: str) -> Callable
     return call
 
 
-async def finished(result: Result | Awaitable[Result], name: str) -> Result:
+async def finished[Result](result: Result | Awaitable[Result], name: str) -> Result:
     """Return what a call of either kind results in. Raises InvalidRequest for a generator."""
     found: Any = result
     while inspect.isawaitable(found):  # an `async def` may return the coroutine of another one
@@ -68,7 +67,7 @@ async def finished(result: Result | Awaitable[Result], name: str) -> Result:
     return cast("Result", found)
 
 
-async def awaited(result: Awaitable[Result], name: str) -> Result:
+async def awaited[Result](result: Awaitable[Result], name: str) -> Result:
     """Do the same for a function that must be async, because it has calls to await."""
     refuse_unstarted(result, name)
     if not inspect.isawaitable(result):

@@ -5,12 +5,10 @@ In a forked child their calls raise InvalidRequest, and they delete no temporary
 
 from __future__ import annotations
 
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from quorate.errors import InvalidRequest
 from quorate.platforms import forks
-
-Class = TypeVar("Class", bound=type)
 
 FORKED: Final = (
     "the client was created before this process was forked: create a new one in each process"
@@ -38,7 +36,7 @@ class OwningProcess:
             raise InheritedError(FORKED)
 
 
-def not_picklable(cls: Class) -> Class:
+def not_picklable[Class: type](cls: Class) -> Class:
     """Let `pickle` and `copy.deepcopy` raise a TypeError that says what to do instead."""
     setattr(cls, "__reduce__", _refuse)  # noqa: B010  mypy
     if not hasattr(cls, "__copy__"):  # `copy.copy` would ask `__reduce__` too

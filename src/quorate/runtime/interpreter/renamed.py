@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar, cast
-
-Function = TypeVar("Function", bound=Callable[..., Any])
+from typing import TYPE_CHECKING, Any, cast
 
 __all__ = ["deprecated", "renamed"]
 
@@ -14,7 +12,9 @@ if TYPE_CHECKING:
     from warnings import deprecated
 else:
 
-    def deprecated(advice: str, *, category: None) -> Callable[[Function], Function]:
+    def deprecated[Function: Callable[..., Any]](
+        advice: str, *, category: None
+    ) -> Callable[[Function], Function]:
         """Mark a former name. It warns nobody, but editors strike it out, and the manual skips it.
 
         Type checkers take this for the decorator of `typing_extensions`, which is slow to import.
@@ -28,7 +28,7 @@ else:
         return decorate
 
 
-def renamed(**new_names: str) -> Callable[[Function], Function]:
+def renamed[Function: Callable[..., Any]](**new_names: str) -> Callable[[Function], Function]:
     """Let a function take each keyword for the parameter that is its value: `old="new"`.
 
     A call with both names raises TypeError.

@@ -16,10 +16,8 @@ import threading
 from collections.abc import Callable
 from functools import partial
 from types import MethodType
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 from weakref import ReferenceType, ref
-
-Method = TypeVar("Method", bound=Callable[..., Any])
 
 _BEGINS_WITH: Final = {
     dis.opmap.get(name) for name in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
@@ -60,7 +58,7 @@ class _OwnExit:
         return own
 
 
-def own_exit(method: Method) -> Method:
+def own_exit[Method: Callable[..., Any]](method: Method) -> Method:
     """Give `__exit__` or `__aexit__` the keyword `block`, if `begin_block` has returned one."""
     return cast("Method", _OwnExit(method))
 

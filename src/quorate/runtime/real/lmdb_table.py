@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from threading import Lock
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import lmdb
 import msgspec
@@ -87,8 +87,6 @@ _DAMAGE: Final = (
     lmdb.PageNotFoundError,
     lmdb.VersionMismatchError,
 )
-
-Result = TypeVar("Result")
 
 
 class _State(msgspec.Struct, frozen=True, array_like=True):
@@ -171,7 +169,7 @@ class LmdbTable(Table):
         """Return the value of each key, as `get` does."""
         return self._read(lambda transaction: [self._get(transaction, key) for key in keys])
 
-    def _read(self, read: Callable[..., Result], *arguments: object) -> Result:
+    def _read[Result](self, read: Callable[..., Result], *arguments: object) -> Result:
         """Call `read` with a transaction and the arguments."""
         try:
             with self._map_in_use, self._environment.begin() as transaction:
@@ -434,7 +432,7 @@ class LmdbTable(Table):
                         yield key, value
                 if is_in_gap or count != self._opened.stat()["entries"]:
                     gaps.append(EVERYTHING)
-        except (lmdb.Error, MemoryError):
+        except lmdb.Error, MemoryError:
             gaps.append(EVERYTHING)
 
     def _explained(self, error: lmdb.Error) -> DiskFull | StorageFailed:

@@ -147,7 +147,7 @@ class Link:
             )
             self._successor, dialed = dialed, None
             silent.abort(ConnectionLost("a new connection replaces it"))
-        except (TransportError, Unavailable):
+        except TransportError, Unavailable:
             await asyncio.sleep(TICK_SECONDS)
             return False
         finally:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from quorate.errors import DiskFull, LogDamaged, StorageFailed
 from quorate.protocol.raft.messages import Entry
@@ -35,8 +34,6 @@ ENTRY_BYTES = 64
 """The maximum size of an entry in addition to its data."""
 BATCH_BYTES = 1024
 """More than a batch takes in addition to its entries."""
-
-Result = TypeVar("Result")
 
 
 class Wal:
@@ -395,7 +392,7 @@ class Wal:
         is_spare = self.spends_reserve and left >= self._essential_bytes
         return is_spare or batches.is_essential(writes)
 
-    def _prepare(self, step: Callable[[], Result]) -> Result:
+    def _prepare[Result](self, step: Callable[[], Result]) -> Result:
         """Run a step that reserves space. A full disk does no harm here: nothing uses it yet."""
         try:
             return step()

@@ -107,7 +107,7 @@ async def _send(context: WorkloadContext, client: AsyncClient, sent: Sent) -> No
     try:
         sent.position = await client.topic(sent.topic).send(sent.value, key=sent.key)
         sent.outcome = Outcome.OK
-    except (Unavailable, DiskFull):
+    except Unavailable, DiskFull:
         sent.outcome = Outcome.FAILED
     except OutcomeUnknown:
         pass

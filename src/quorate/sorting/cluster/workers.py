@@ -349,7 +349,7 @@ class ClusterWorkers:
                 self._client.kv.revoke(state.job.lease)
                 return None
             self._client.kv.keep_alive(state.job.lease)
-        except (FileNotFoundError, msgspec.DecodeError, LeaseNotFound):
+        except FileNotFoundError, msgspec.DecodeError, LeaseNotFound:
             return None
         self._state = state
         self._delete_tickets()

@@ -79,7 +79,7 @@ def _metadata(schemas: Sequence[pa.Schema], paths: Sequence[str]) -> dict[bytes,
 def _range_indexes(schema: pa.Schema) -> list[dict[str, Any]]:
     try:
         return [each for each in schema.pandas_metadata["index_columns"] if isinstance(each, dict)]
-    except (ValueError, TypeError, KeyError):  # pandas did not write it
+    except ValueError, TypeError, KeyError:  # pandas did not write it
         return []
 
 
@@ -95,7 +95,7 @@ def _categories(
         try:
             values = pc.unique(pa.concat_arrays([values, found.cast(plain).drop_null()]))
             pa.scalar(max(len(values) - 1, 0), kind.index_type)
-        except (NotImplementedError, OverflowError, pa.ArrowInvalid):
+        except NotImplementedError, OverflowError, pa.ArrowInvalid:
             return None
         if values.nbytes > DICTIONARY_BYTES:
             return None
@@ -140,7 +140,7 @@ class TemplateWriter:
 
     def write_batch(self, batch: pa.RecordBatch) -> None:
         """Write rows as one row group."""
-        columns = list(map(_like, batch.columns, self._template.columns))
+        columns = list(map(_like, batch.columns, self._template.columns, strict=False))
         self._writer.write_batch(pa.RecordBatch.from_arrays(columns, schema=self._template.schema))
 
     def close(self) -> None:

@@ -87,7 +87,9 @@ class Layout:
 
     def can_hold(self, other: Layout) -> bool:
         """Return whether rows with the other layout can be packed in this one."""
-        return self.beside == other.beside and all(map(int.__ge__, self.widths, other.widths))
+        return self.beside == other.beside and all(
+            map(int.__ge__, self.widths, other.widths, strict=False)
+        )
 
     @cached_property
     def texts(self) -> list[Field]:
@@ -108,7 +110,7 @@ class Layout:
 def layout_for(batches: Sequence[pa.RecordBatch], schema: pa.Schema) -> Layout:
     """Return the layout for these rows, which have the columns of `schema`."""
     columns = ([batch.column(number) for batch in batches] for number in range(len(schema)))
-    return Layout(schema, list(map(_width, schema.types, columns)))
+    return Layout(schema, list(map(_width, schema.types, columns, strict=False)))
 
 
 def worth_packing(batches: Sequence[pa.RecordBatch], layout: Layout) -> bool:
@@ -245,7 +247,7 @@ def _words_of_texts(array: pa.Array, width: int) -> Rows:
     lengths = np.diff(offsets)
     size = WORD_BYTES * width
     every = np.ndarray((len(octets) - size + 1,), f"V{size}", octets, strides=(1,))
-    words = every[offsets[:-1]].view("<u8").reshape(len(array), width)
+    words: Rows = every[offsets[:-1]].view("<u8").reshape(len(array), width)
     words &= byte_masks(size).take(lengths, mode="clip").view("<u8").reshape(words.shape)
     words[:, -1] |= lengths.view(np.uint64) << LENGTH_SHIFT
     return words
@@ -402,7 +404,9 @@ def _with_same_layout(
     if None in layouts or len({tuple(layout.beside) for layout in layouts if layout}) > 1:
         return [unpacked(batch) for batch in batches]
     every = cast("Sequence[Layout]", layouts)
-    widest = Layout(every[0].whole, list(map(max, *(layout.widths for layout in every))))
+    widest = Layout(
+        every[0].whole, list(map(max, *(layout.widths for layout in every), strict=False))
+    )
     return [_widen(*each, widest) for each in zip(batches, every, strict=True)]
 
 

@@ -40,7 +40,7 @@ def read_group(path: str, file: parquet.ParquetFile, group: int) -> Iterator[pa.
     plan = pl.scan_parquet(path, parallel="none", glob=False, use_statistics=False)
     try:
         rows = plan.slice(first, file.metadata.row_group(group).num_rows).collect()
-    except (pl.exceptions.PolarsError, pl.exceptions.PanicException, OSError):
+    except pl.exceptions.PolarsError, pl.exceptions.PanicException, OSError:
         return None
     table = rows.to_arrow(compat_level=pl.CompatLevel.newest())
     batches: list[pa.RecordBatch] = table.to_batches(max_chunksize=SLICE_ROWS)

@@ -142,13 +142,13 @@ def plain_column(column: pa.Array, kind: pa.DataType) -> pa.Array:
 
 def plain_rows(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     """Convert rows to a plain schema."""
-    columns = list(map(plain_column, batch.columns, schema.types))
+    columns = list(map(plain_column, batch.columns, schema.types, strict=False))
     return pa.RecordBatch.from_arrays(columns, schema=schema)
 
 
 def _short_or_plain(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
     """Convert rows to a plain schema, but keep views of short texts."""
-    columns = list(map(_short_or_plain_column, batch.columns, schema.types))
+    columns = list(map(_short_or_plain_column, batch.columns, schema.types, strict=False))
     return pa.RecordBatch.from_arrays(columns, schema.names)
 
 

@@ -172,7 +172,7 @@ class ShuffleWriter:
             if len(tied):
                 positions = pa.array(tied + (self._position + begin))
                 keys = [taken(column, tied) for column in columns]
-                plain = list(map(plain_column, keys, self._bounds.schema.types))
+                plain = list(map(plain_column, keys, self._bounds.schema.types, strict=False))
                 rows = _key_rows([*plain, positions, positions], self._kind)
                 unsure.append((rows, tied + begin))
             begin += len(batch)

@@ -104,7 +104,7 @@ def deliver_to_address(
                     f"{error}; the sorted output is kept as {local}: copy it to its place, or run "
                     "the same command again with --resume"
                 ) from error
-        except (KeyboardInterrupt, StoppedError):
+        except KeyboardInterrupt, StoppedError:
             kept = resume
             raise
         finally:
@@ -117,7 +117,7 @@ def _finished(note: Path, sort: str) -> SortReport | None:
     """Return the report of a finished output that has not arrived yet, or None."""
     try:
         found = msgspec.json.decode(note.read_bytes(), type=_Finished)
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return None
     return found.report if found.sort == sort else None
 

@@ -167,7 +167,7 @@ class Workspace:
             if begun != _StoredPlan(plan, boot_id()) or not Path(self.runs_path).exists():
                 return []
             return list(self._journal())
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return []
 
     def begin(self, plan: Plan, runs_size: int) -> None:

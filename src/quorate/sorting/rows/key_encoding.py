@@ -112,7 +112,8 @@ def _as_integers(floats: npt.NDArray[np.floating[Any]]) -> Unsigned:
         numbers[missing] = np.nan
     integers = numbers.view(f"i{floats.itemsize}")
     integers ^= (integers >> (8 * floats.itemsize - 1)) & np.iinfo(integers.dtype).max
-    return integers.view(f"u{floats.itemsize}")
+    unsigned: Unsigned = integers.view(f"u{floats.itemsize}")
+    return unsigned
 
 
 def octets(array: pa.Array, *, descending: bool) -> Bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
-from typing import Final, Protocol, Self, TypeVar
+from typing import Final, Protocol, Self
 
 import numpy as np
 
@@ -42,9 +42,6 @@ class SelectableRows(CheckableRows, Protocol):
 
     def chosen(self, places: Places) -> Self:
         """Return the rows at these positions."""
-
-
-Rows = TypeVar("Rows", bound=SelectableRows)
 
 
 class Table(CheckableRows, Protocol):
@@ -124,7 +121,7 @@ class Deduplicator:
     def __init__(self) -> None:
         self.left_out = Tally()
 
-    def filter(self, tables: Iterable[Rows]) -> Iterator[Rows]:
+    def filter[Rows: SelectableRows](self, tables: Iterable[Rows]) -> Iterator[Rows]:
         """Yield sorted rows without duplicates. Each table is valid until the next."""
         last: bytes | None = None
         for table in tables:

@@ -323,7 +323,7 @@ def _encode_keys(kind: JsonLines, padded: Bytes, offsets: Places) -> pa.LargeBin
     try:
         columns = _read_typed(kind, padded, offsets)
         return encode_values(kind.keys, columns, [None] * len(columns))
-    except (pa.ArrowInvalid, ValueFault):
+    except pa.ArrowInvalid, ValueFault:
         return _encode_texts(kind, padded, offsets)
 
 
@@ -407,7 +407,7 @@ def _members_of(
         try:
             row = loads(line, parse_int=str, parse_float=str, parse_constant=str)
             return [dumps(row.get(name)).encode() for name in names]
-        except (ValueError, AttributeError):
+        except ValueError, AttributeError:
             raise error from None
 
 

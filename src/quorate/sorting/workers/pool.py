@@ -185,7 +185,7 @@ class Pool:
         """Return a worker's answer, or None if the worker died."""
         try:
             answer: Answer = self._decoder.decode(connection.recv_bytes())
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             return None
         return answer
 

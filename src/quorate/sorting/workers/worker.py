@@ -251,7 +251,7 @@ def main() -> None:
             if budget != worker.budget:
                 worker = Worker(budget)
             connection.send_bytes(encoder.encode(worker.do(task)))
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         return
 
 

@@ -167,7 +167,7 @@ class Channel:
         """Let a transaction not count as idle. Raises nothing."""
         await self._database._keep_alive(number)  # noqa: SLF001  two classes, one idea
 
-    async def stream(self, query: Statement, patience: float | None) -> AsyncGenerator[Rows, None]:
+    async def stream(self, query: Statement, patience: float | None) -> AsyncGenerator[Rows]:
         """Give the result of a query in parts. It sees no transaction and no temporary objects."""
         name, consistency = self._database.name, ReadConsistency.LINEARIZABLE
         parts = read_parts(self._router, name, query, consistency, patience, patient=True)

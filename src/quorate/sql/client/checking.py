@@ -89,7 +89,7 @@ async def _results(
 async def _ask(router: SqlRouter, name: str, node: str, index: int) -> CopyChecked | None:
     try:
         answer = await router.ask_node(node, lambda request: CheckCopies(request, name, index))
-    except (Unavailable, OutcomeUnknown):
+    except Unavailable, OutcomeUnknown:
         return None
     assert isinstance(answer, CopyChecked)
     return answer

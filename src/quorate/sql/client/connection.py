@@ -15,7 +15,7 @@ from collections.abc import (
     Iterable,
 )
 from contextlib import aclosing
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorate.errors import (
     InvalidRequest,
@@ -58,7 +58,6 @@ from quorate.sql.settings import ONLY_FOR_WRITES
 
 __all__ = ["DatabaseConnection", "Isolation"]
 
-Result = TypeVar("Result")
 TOGETHER_MAX: Final = 256
 """How many statements of a script share a request at most."""
 
@@ -148,7 +147,7 @@ class DatabaseConnection:
         """Keep the rows of large results in a temporary file. They can only be iterated then."""
         self._channel.spools = True
 
-    async def shield(self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    async def shield[Result](self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Await a call of this connection. In a transaction, it goes on if this is cancelled.
 
         Stopping it would lose the transaction. The next call waits for it; `roll_back` stops it,
@@ -261,7 +260,7 @@ class DatabaseConnection:
         if together:
             await self.run_together(together)
 
-    async def stream(self, query: str, patience: float | None = None) -> AsyncGenerator[Rows, None]:
+    async def stream(self, query: str, patience: float | None = None) -> AsyncGenerator[Rows]:
         """Give the result of a query in parts, of which only few are in memory if that is possible.
 
         Raises InvalidRequest if it writes, and StatementFailed if a part takes longer than

@@ -11,7 +11,7 @@ from contextlib import aclosing, suppress
 from functools import partial
 from os import PathLike, fspath
 from types import TracebackType
-from typing import Final, Self, TypeAlias, TypeVar
+from typing import Final, Self, TypeAlias
 
 from msgspec.structs import replace
 
@@ -81,7 +81,6 @@ from quorate.sql.requests import (
 from quorate.store.arguments import checked
 from quorate.store.types import ReadConsistency
 
-Value = TypeVar("Value")
 OnProgress: TypeAlias = Callable[[int, int], object]
 """Gets how much is done, and how much there is in all."""
 
@@ -177,7 +176,7 @@ class Database:
         *,
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,
         timeout: float | None = None,  # noqa: ASYNC109  for each part, not for the iteration
-    ) -> AsyncGenerator[Row, None]:
+    ) -> AsyncGenerator[Row]:
         """Iterate over the rows of a query, however many there are.
 
         The rows are a snapshot from the start of the query, and others can keep reading and
@@ -199,7 +198,7 @@ class Database:
         *,
         consistency: ReadConsistency = ReadConsistency.LINEARIZABLE,
         timeout: float | None = None,  # noqa: ASYNC109  for each part, not for the iteration
-    ) -> AsyncGenerator[Result, None]:
+    ) -> AsyncGenerator[Result]:
         """Iterate over the rows of a query like `stream`, in batches of up to 2,000.
 
         There is always at least one batch, so you get the columns even if there are no rows.
@@ -407,7 +406,7 @@ class Database:
 
     def watch(
         self, table: str = "", *, since: Position | None = None, timeout: float | None = None
-    ) -> AsyncGenerator[ChangedRow, None]:
+    ) -> AsyncGenerator[ChangedRow]:
         """Iterate over the row changes of one table or all tables, in order and exactly once.
 
         Without `since`, it starts with the changes after the first call. Pass the `position` of a
@@ -424,19 +423,19 @@ class Database:
     @deprecated("use watch", category=None)
     def changes(
         self, table: str = "", *, since: Position | None = None, timeout: float | None = None
-    ) -> AsyncGenerator[ChangedRow, None]:
+    ) -> AsyncGenerator[ChangedRow]:
         """Call `watch`."""
         return self.watch(table, since=since, timeout=timeout)
 
     async def change_pages(
         self, table: str = "", *, since: Position | None = None
-    ) -> AsyncGenerator[list[ChangedRow], None]:
+    ) -> AsyncGenerator[list[ChangedRow]]:
         """Iterate over the changes like `watch`, in lists of all that are available."""
         since = since or await self.position()
         while True:
             try:
                 changes, since = await self._poll(table, since, adopts_group=True)
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 if self._router.is_closed:
                     raise
                 continue  # there will be another leader
@@ -482,7 +481,7 @@ class Database:
         """
         return Transaction(self, self._randomness.bits(62))
 
-    async def run(self, function: Callable[[Transaction], Awaitable[Value]]) -> Value:
+    async def run[Value](self, function: Callable[[Transaction], Awaitable[Value]]) -> Value:
         """Call a function with a transaction, and commit it. Return the function's result.
 
         If the transaction is lost, for example because its node failed, the function is called
@@ -812,7 +811,7 @@ class Transaction:
             self._is_lost = error.code == ROLLED_BACK
             self._is_provisional &= self._is_lost  # only committed rows make a statement fail
             raise
-        except (UnicodeError, LimitExceeded):
+        except UnicodeError, LimitExceeded:
             if begins and len(statements) == 1:  # it may not even have been sent
                 await self._start_over()
             raise

@@ -35,7 +35,7 @@ def usual_rows(answer: Any) -> list[Rows] | None:
         return None
     try:
         results = decode_results(answer.results)
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return None  # it has none, as for a lost commit
     for rows in results:
         after = rows.aftermath

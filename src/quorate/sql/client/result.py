@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from typing import Any, ClassVar, TypeVar, overload
+from typing import Any, ClassVar, overload
 
 import msgspec
 
 from quorate.errors import InvalidRequest
 from quorate.sql.requests import Rows
 from quorate.store.value_types import undefined_name
-
-Item = TypeVar("Item")
 
 
 class Row(tuple[Any, ...]):
@@ -86,7 +84,7 @@ class Result(Sequence[Row]):
         """Return the first value of the first row, or None if there is no row."""
         return self._rows[0][0] if self._rows else None
 
-    def into(self, kind: type[Item]) -> list[Item]:
+    def into[Item](self, kind: type[Item]) -> list[Item]:
         """Return the rows as objects of a class with a field for each column.
 
         It may be a dataclass, a TypedDict or a msgspec.Struct. Of columns with the same name, the

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from quorate.errors import InvalidRequest, QuorateError, StatementFailed
 from quorate.sql.client.inserts import inserts
@@ -23,7 +23,6 @@ from quorate.sql.client.sqlite_file import Item, SqliteFile, Table
 from quorate.sql.names import quoted
 from quorate.sql.requests import Statement
 
-Answer = TypeVar("Answer")
 Run: TypeAlias = Callable[[tuple[Statement, ...]], Awaitable[list[Result]]]
 """Runs statements as one transaction."""
 OnProgress: TypeAlias = Callable[[int, int], object]
@@ -166,7 +165,7 @@ class _Loading:
         self._done += len(rows)
         self._on_progress(self._done, self._total)
 
-    async def _read(self, function: Callable[[], Answer]) -> Answer:
+    async def _read[Answer](self, function: Callable[[], Answer]) -> Answer:
         return await asyncio.get_running_loop().run_in_executor(self._thread, function)
 
     def _explained(self, what: str, error: StatementFailed) -> StatementFailed:

@@ -15,7 +15,7 @@ from quorate.sql.requests import INTERRUPT, Rows
 class StreamedRows:
     """The `first` rows, and the `parts` that follow. Dropping it ends the query on the node."""
 
-    def __init__(self, first: list[Row], parts: AsyncGenerator[Rows, None]) -> None:
+    def __init__(self, first: list[Row], parts: AsyncGenerator[Rows]) -> None:
         self.fetched: deque[list[Row] | SpooledRows] = deque([first])
         """What has come. The reader takes it, in its own thread."""
         self.is_wanted = True

@@ -25,7 +25,7 @@ async def read_parts(  # noqa: PLR0913  the fields of its request
     *,
     patient: bool = False,
     keeps_position: bool = False,
-) -> AsyncGenerator[StreamPart, None]:
+) -> AsyncGenerator[StreamPart]:
     """Give the parts of a query's result, or of the whole database as a file.
 
     The next part is fetched while the caller works with one. The node holds one state of the
@@ -48,7 +48,7 @@ async def read_parts(  # noqa: PLR0913  the fields of its request
 
 async def read_from_node(
     router: SqlRouter, database: str, node: str, make: Make
-) -> AsyncGenerator[StreamPart, None]:
+) -> AsyncGenerator[StreamPart]:
     """Give the parts of a stream that a request opens on one node."""
     line, answer = await router.line_to(node, make)
     async with aclosing(_parts(line, answer, database, router.timeout / 2)) as parts:
@@ -63,7 +63,7 @@ async def _parts(
     seconds: float,
     patience: float | None = None,
     until: float | None = None,
-) -> AsyncGenerator[StreamPart, None]:
+) -> AsyncGenerator[StreamPart]:
     following: asyncio.Task[StreamPart] | None = None
     try:
         assert isinstance(answer, StreamPart)

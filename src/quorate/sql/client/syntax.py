@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from functools import lru_cache, wraps
 from itertools import pairwise
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from quorate.sql.lexer import (
     FIRST_WORD,
@@ -28,7 +28,6 @@ CONTROLS: Final = frozenset(("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", 
 TEXTS_KEPT: Final = 512
 KEPT_LENGTH_MAX: Final = 8_192
 
-Found = TypeVar("Found")
 _CHANGE: Final = re.compile("|".join(sorted(CHANGES)), re.IGNORECASE)
 _OPERATORS: Final = frozenset(
     ("like", "glob", "regexp", "match", "current_date", "current_time", "current_timestamp")
@@ -77,7 +76,7 @@ class Pragma(NamedTuple):
     value: str | None
 
 
-def _remembered(function: Callable[[str], Found]) -> Callable[[str], Found]:
+def _remembered[Found](function: Callable[[str], Found]) -> Callable[[str], Found]:
     """Keep the results for recent texts that are not long. Programs repeat their statements."""
     cached = lru_cache(maxsize=TEXTS_KEPT)(function)
 

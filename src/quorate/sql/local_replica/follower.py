@@ -137,7 +137,7 @@ class LocalReplica:
                 tail = await self._router.ask_log(
                     self._name, file.position, until=until, patient=patient
                 )
-            except (PermissionDenied, Unauthenticated):
+            except PermissionDenied, Unauthenticated:
                 self._discard()
                 raise
             return file.query(text, parameters, last_row) if self._take(asked, tail) else None

@@ -112,7 +112,7 @@ class Reader:
         guard.steps, guard.is_slow, guard.has_denied = 0, False, False
         try:
             rows = _fetch(cursor.execute(text, parameters))
-        except (apsw.CorruptError, apsw.NotADBError, apsw.IOError, apsw.CantOpenError):
+        except apsw.CorruptError, apsw.NotADBError, apsw.IOError, apsw.CantOpenError:
             raise
         except (apsw.Error, UnicodeError, KeyError, MemoryError) as error:
             if guard.has_denied or guard.is_slow:

@@ -58,7 +58,7 @@ class Consumer:
     def __init__(self, source: Destination, wanted: Subscription) -> None:
         check_start(wanted.start)
         given = wanted.group, wanted.ttl, wanted.timeout or 0
-        if not all(map(isinstance, given, (str | None, int | float, int | float))):
+        if not all(map(isinstance, given, (str | None, int | float, int | float), strict=False)):
             raise InvalidRequest("group must be a string, and timeout and ttl a number of seconds")
         if not 0 < wanted.ttl < math.inf:
             raise InvalidRequest(f"the ttl must be a positive number of seconds, not {wanted.ttl}")

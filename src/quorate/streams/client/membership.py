@@ -13,7 +13,7 @@ import logging
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.errors import (
     InvalidRequest,
@@ -47,7 +47,6 @@ CATCH_UP_SECONDS: Final = 0.005
 PARTITIONS_PER_COMMIT: Final = 20
 """etcd takes 128 operations."""
 
-Each = TypeVar("Each")
 logger = logging.getLogger("quorate.client")
 
 
@@ -373,6 +372,6 @@ def _deleting(key: KeyValue) -> Commit:
     return Commit((create_revision(key.key) == key.create_revision,), (Delete(key.key),))
 
 
-def _in_parts(items: Sequence[Each]) -> Iterator[Sequence[Each]]:
+def _in_parts[Each](items: Sequence[Each]) -> Iterator[Sequence[Each]]:
     for at in range(0, len(items), PARTITIONS_PER_COMMIT):
         yield items[at : at + PARTITIONS_PER_COMMIT]

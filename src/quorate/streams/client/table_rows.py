@@ -34,7 +34,7 @@ class Source(Protocol):
 
     name: str
 
-    def batches(self, sql: str, parameters: Any = ()) -> AsyncGenerator[Sequence[Any], None]:
+    def batches(self, sql: str, parameters: Any = ()) -> AsyncGenerator[Sequence[Any]]:
         """Iterate over the rows of a query, all from one moment."""
 
     async def identity(self) -> int:
@@ -78,7 +78,7 @@ class Table:
         query = f"SELECT 1 FROM {_quoted(self._name)} GROUP BY {key} HAVING count(*) > 1 LIMIT 1"  # noqa: S608  quoted
         return any([rows async for rows in self._source.batches(query)])
 
-    async def rows_at(self, position: Place) -> AsyncGenerator[list[Row], None]:
+    async def rows_at(self, position: Place) -> AsyncGenerator[list[Row]]:
         """Iterate over the rows that it had then, always in the same order. Raises Compacted.
 
         A query sees a later moment. So the rows that have changed since come from the changes.

@@ -111,7 +111,7 @@ class Topic(Generic[Value]):
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
         timeout: float | None = None,  # noqa: ASYNC109  also for threads
-    ) -> AsyncGenerator[Message[Value], None]:
+    ) -> AsyncGenerator[Message[Value]]:
         """Iterate over the messages and wait for new ones; without `wait`, stop at the end.
 
         The consumers in a `group` share the partitions, and resume from the group's offsets. A
@@ -144,7 +144,7 @@ class Topic(Generic[Value]):
         skip_lost: bool = False,
         ttl: float = DEFAULT_TTL_SECONDS,
         timeout: float | None = None,  # noqa: ASYNC109  also for threads
-    ) -> AsyncGenerator[list[Message[Value]], None]:
+    ) -> AsyncGenerator[list[Message[Value]]]:
         """Iterate like `consume`, in lists of up to `size` messages that are available."""
         if size < 1:
             raise InvalidRequest(f"the batch size must be at least 1, not {size}")
@@ -156,7 +156,7 @@ class Topic(Generic[Value]):
         finally:
             await consumer.close()
 
-    def watch(self, *, timeout: float | None = None) -> AsyncGenerator[Message[Value], None]:
+    def watch(self, *, timeout: float | None = None) -> AsyncGenerator[Message[Value]]:
         """Iterate over the messages that are sent after the first iteration begins.
 
         A loop ends after `timeout` seconds without a message, and the next loop resumes where it

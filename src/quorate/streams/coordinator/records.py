@@ -125,7 +125,7 @@ def group_record_in(found: KeyValue | None) -> GroupRecord:
     """Return a stored record. The group's users can write the key, so it may hold anything."""
     try:
         return _decode_group(found.value) if found else GroupRecord()
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         return GroupRecord()
 
 

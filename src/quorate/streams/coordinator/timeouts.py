@@ -208,7 +208,7 @@ class Timeouts:
         cluster, tls = self._host.cluster_id, self._host.settings.tls
         try:
             status = await probe(member.address, cluster, tls=tls, patience=PROBE_SECONDS)
-        except (QuorateError, OSError):
+        except QuorateError, OSError:
             return True  # it is up, and may have one
         return "kafka" in status.gateways
 
@@ -224,7 +224,7 @@ class Timeouts:
 def _record_in(found: KeyValue) -> Transaction | None:
     try:
         return decode_transaction(found.value)
-    except (msgspec.DecodeError, ValueError):  # the key was not written by a node
+    except msgspec.DecodeError, ValueError:  # the key was not written by a node
         return None
 
 

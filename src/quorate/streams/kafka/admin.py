@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from aiokafka.protocol import admin
 from aiokafka.protocol.commit import OffsetFetchRequest
@@ -28,8 +28,6 @@ HIDDEN: Final = TopicSettings(batch_bytes=topics.BATCH_BYTES_MAX)
 """For a user who may not see a topic's configs. Kafka then says what is too large."""
 OFFSETS_TOPIC: Final = "__consumer_offsets"
 
-Result = TypeVar("Result")
-
 
 class Admin:
     """Its methods are those of `Broker`. Brokers learn of a change late, so each waits for that."""
@@ -40,7 +38,7 @@ class Admin:
         self._shards: dict[str, tuple[int, ...]] = {}
         """Each partition's first known leader. It stays, since senders keep their order by it."""
 
-    async def retrying(self, attempt: Callable[[float], Awaitable[Result]]) -> Result:
+    async def retrying[Result](self, attempt: Callable[[float], Awaitable[Result]]) -> Result:
         """Call a function with the deadline until it raises no RetryError. Raises Unavailable."""
         reason = None
         async for deadline in self._connections.tries():

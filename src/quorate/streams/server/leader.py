@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -48,8 +48,6 @@ DAMAGED: Final = Refusal(
 )
 NO_TOPIC: Final = Written(Code.UNKNOWN_PARTITION, message=UNKNOWN)
 BEHIND: Final = Refusal(RefusalCode.OUTCOME_UNKNOWN, "this node's store is behind")
-
-Result = TypeVar("Result")
 
 
 def partitions_of(request: ShardRequest) -> list[Partition]:
@@ -317,7 +315,7 @@ class ShardLeader:
     def _all_exist(self, request: Fetch) -> bool:
         return all(topic_in(self._catalog, request.shard, e.partition) for e in request.reads)
 
-    def _only_existing(
+    def _only_existing[Result](
         self, request: ShardRequest, results: Iterable[Result], unknown: Result
     ) -> list[Result]:
         dropped = self._shard.machine.dropped

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from quorate.errors import DiskFull, SnapshotDamaged, StorageError
 from quorate.hosting.groups.batcher import Batcher
@@ -35,7 +35,6 @@ TAIL_BYTES_MAX: Final = 64 * 1024 * 1024
 FLUSH_RETRY_SECONDS: Final = 1.0
 COMMAND_BYTES: Final = 100
 
-Result = TypeVar("Result")
 Answer: TypeAlias = Callable[[Sequence[Written] | Refusal], None]
 
 
@@ -159,7 +158,7 @@ class ShardReplica:
         self.batcher.update()
         return len(image)
 
-    async def export(self, write: Callable[[Iterable[bytes]], Result]) -> Result:
+    async def export[Result](self, write: Callable[[Iterable[bytes]], Result]) -> Result:
         """Export the machine alone. The other node fetches the batches."""
         return await self._host.bulk.run(write, [self.storage.shard.machine.capture()])
 
@@ -220,7 +219,7 @@ class ShardReplica:
         """Flush the tails. Checkpoints follow new entries, so none may come while these wait."""
         try:
             await self.storage.flush()
-        except (DiskFull, SnapshotDamaged):
+        except DiskFull, SnapshotDamaged:
             await asyncio.sleep(FLUSH_RETRY_SECONDS)
         self._is_flushing = False
         self.batcher.update()

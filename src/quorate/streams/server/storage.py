@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from quorate.errors import FileDamaged, SnapshotDamaged, StorageError, StorageFailed
 from quorate.hosting.groups.replica import Base
@@ -25,8 +25,6 @@ SEGMENT_SHARE_OF_LOG: Final = 16
 """A segment is not closed before it has this share of a segment of the log."""
 RESOURCES_SECONDS: Final = 0.25
 """How long a read waits if the process has no descriptor for it."""
-
-Result = TypeVar("Result")
 
 
 class Extension(NamedTuple):
@@ -169,7 +167,7 @@ class ShardStorage(SegmentReader):
         """Append to segments, and return them. Raises DiskFull and SnapshotDamaged."""
         return await self._run(self._write, work) if work else []
 
-    async def _run(self, function: Callable[..., Result], *arguments: object) -> Result:
+    async def _run[Result](self, function: Callable[..., Result], *arguments: object) -> Result:
         """Change the disk. What fails is still in memory and in the log, so it is tried again."""
         try:
             return await self._writer.run(self.pending_io.run, function, *arguments)
@@ -262,11 +260,13 @@ class ShardStorage(SegmentReader):
             return offset if segment is None else segment.end
         return await self._use(partition, offset, self.segments.skip_older, time) or offset
 
-    async def read_files(self, function: Callable[..., Result], *arguments: object) -> Result:
+    async def read_files[Result](
+        self, function: Callable[..., Result], *arguments: object
+    ) -> Result:
         """Call a reading method of `segments` in the thread for reads."""
         return await self._reader.run(function, *arguments)
 
-    async def _use(
+    async def _use[Result](
         self,
         partition: Partition,
         offset: int,

@@ -192,7 +192,7 @@ class Relay:
         self._clean_at = min(self._clean_at, now() + CLEAN_SECONDS)
         try:
             is_moved = await self._move_rows(rows, when)
-        except (QuorateError, OutboxError):
+        except QuorateError, OutboxError:
             self._full_read_at = 0.0
             raise
         if not is_moved:

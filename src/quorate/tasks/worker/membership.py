@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from quorate.errors import InvalidRequest, PermissionDenied, QuorateError, Unauthenticated
 from quorate.ledger.task_records import StoredSchedule
@@ -25,11 +25,10 @@ STORE_PAUSE_SECONDS: Final = 1.0
 FATAL: Final = (InvalidRequest, PermissionDenied, Unauthenticated)
 """Errors that end a worker: waiting would not help."""
 
-Result = TypeVar("Result")
 logger: logging.Logger = logging.getLogger("quorate.worker")
 
 
-async def outlast(work: Callable[[], Awaitable[Result]]) -> Result:
+async def outlast[Result](work: Callable[[], Awaitable[Result]]) -> Result:
     """Try something until the store has answered. Raises the errors in `FATAL`."""
     while True:
         try:

@@ -13,7 +13,7 @@ import math
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -76,7 +76,6 @@ logger: logging.Logger = logging.getLogger("quorate.transactions")
 
 EndPart = Callable[..., Awaitable[None]]
 """Gets a `Call` and a `Part`. That of calls may also get a result that is not on record."""
-Result = TypeVar("Result")
 
 
 class Coordinator:
@@ -130,7 +129,9 @@ class Coordinator:
             ledger.summarize(keep_ms=self.keep_ms[bool(name)])
         return ledger
 
-    def in_background(self, ending: Coroutine[Any, Any, Result], name: str) -> asyncio.Task[Result]:
+    def in_background[Result](
+        self, ending: Coroutine[Any, Any, Result], name: str
+    ) -> asyncio.Task[Result]:
         """Start a task that ends a transaction. `close` gives it a moment."""
         task = self._scope.spawn(ending, name=name)
         self._ending[task] = None
@@ -692,7 +693,7 @@ class Coordinator:
         while True:
             try:
                 await write()
-            except (TransactionLost, InvalidRequest):
+            except TransactionLost, InvalidRequest:
                 raise
             except QuorateError as error:
                 logger.warning(

@@ -207,7 +207,7 @@ class LastParticipant:
         while not is_written:
             try:
                 is_written = await attempt(ledger, number, phase)
-            except (TransactionLost, StoreSealed):
+            except TransactionLost, StoreSealed:
                 raise
             except QuorateError as error:
                 logger.warning("transaction %s is waiting for the store: %s", ledger.shown, error)

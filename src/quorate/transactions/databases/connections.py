@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
+from typing import Any, Concatenate, Final, TypeAlias
 
 from quorate.runtime.concurrency.tasks import shielded
 from quorate.transactions.steps.threads import in_background
@@ -25,8 +25,6 @@ except ModuleNotFoundError as _missing:
 
 AnyEngine: TypeAlias = Engine | AsyncEngine
 AnyConnection: TypeAlias = Connection | AsyncConnection
-Arguments = ParamSpec("Arguments")
-Result = TypeVar("Result")
 ANSWER_SECONDS: Final = 20.0
 """How long a database may take to connect, or for a statement that waits for no lock."""
 APART_MAX: Final = 4
@@ -99,7 +97,7 @@ def _close_late(connecting: Future[Connection]) -> None:
         _discard(connecting.result())  # its pool may be gone
 
 
-async def run(
+async def run[**Arguments, Result](
     connection: AnyConnection,
     function: Callable[Concatenate[Connection, Arguments], Result],
     /,
@@ -112,7 +110,7 @@ async def run(
     return await in_thread(lambda: function(connection, *arguments, **named))
 
 
-async def run_within(
+async def run_within[**Arguments, Result](
     seconds: float,
     connection: AnyConnection,
     function: Callable[Concatenate[Connection, Arguments], Result],
@@ -228,7 +226,7 @@ def set_autocommit(connection: Connection) -> None:
     connection.execution_options(isolation_level="AUTOCOMMIT")
 
 
-async def in_thread(
+async def in_thread[Result](
     function: Callable[[], Result], on_cancel: Callable[[], None] | None = None
 ) -> Result:
     """Run a function in a thread.

@@ -17,7 +17,7 @@ import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import ModuleType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import DBAPIError
@@ -60,7 +60,6 @@ COPY: Final = "quorate_two_phase"
 SETUP: Final = "quorate_setup"
 PATIENCE: Final = "quorate_patience"
 """Where the dialect, which all copies of an engine share, keeps the `Setup`, and a deadline."""
-Result = TypeVar("Result")
 
 
 class Branch:
@@ -94,7 +93,7 @@ class Branch:
         """
         return await self._make_ready(self._work.add_proof, seconds)
 
-    async def _make_ready(
+    async def _make_ready[Result](
         self, vote: Callable[[Connection, float], Result], seconds: float
     ) -> Result:
         try:
@@ -114,7 +113,9 @@ class Branch:
         await self._vote(self._work.commit_alone, seconds)
         await release(self.connection)
 
-    async def _vote(self, vote: Callable[[Connection, float], Result], seconds: float) -> Result:
+    async def _vote[Result](
+        self, vote: Callable[[Connection, float], Result], seconds: float
+    ) -> Result:
         try:
             return await run_within(max(seconds, 0) + GRACE_SECONDS, self.connection, vote, seconds)
         except BaseException:
@@ -276,7 +277,7 @@ def _guarded_copy(engine: Engine) -> Engine:
     return copy
 
 
-async def _end(engine: AnyEngine, end: Callable[..., Result], *arguments: str) -> Result:
+async def _end[Result](engine: AnyEngine, end: Callable[..., Result], *arguments: str) -> Result:
     """End a branch by its name. Try again while its own connection is just being closed."""
     pauses = iter(PAUSES)
     while True:
@@ -289,7 +290,7 @@ async def _end(engine: AnyEngine, end: Callable[..., Result], *arguments: str) -
             await asyncio.sleep(pause)
 
 
-async def _apart(
+async def _apart[Result](
     engine: AnyEngine, purpose: str, function: Callable[..., Result], *arguments: object
 ) -> Result:
     """Run a function on a new connection in autocommit. Raises TimeoutError."""

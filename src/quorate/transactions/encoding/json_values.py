@@ -28,7 +28,7 @@ def from_json(text: str, kind: Any) -> object:
     """Return JSON as a value of a type, or as plain data if the type does not fit."""
     try:
         return msgspec.json.decode(text, type=kind, dec_hook=_model)
-    except (msgspec.DecodeError, TypeError, NameError):
+    except msgspec.DecodeError, TypeError, NameError:
         return json.loads(text)
 
 

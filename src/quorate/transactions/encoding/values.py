@@ -97,7 +97,7 @@ def contains(value: Any, wanted: type) -> bool:
             return any(contains(each, wanted) for each in value)
         kind = None if cls in _SCALARS else _kind(cls)
         return kind is not None and contains(kind.state(value), wanted)
-    except (TypeError, ValueError, RecursionError):  # `encode` refuses it
+    except TypeError, ValueError, RecursionError:  # `encode` refuses it
         return False
 
 

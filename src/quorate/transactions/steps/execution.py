@@ -164,7 +164,7 @@ def only_errors() -> Iterator[None]:
     try:
         with exits_as_errors():
             yield
-    except (Exception, asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):
+    except Exception, asyncio.CancelledError, GeneratorExit, KeyboardInterrupt:
         raise  # the last three are meant for the task or the program
     except BaseException as error:
         raise RuntimeError(f"the function raised {error!r}") from error

@@ -11,7 +11,7 @@ import typing
 from collections.abc import Callable, Container, Hashable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -27,7 +27,6 @@ from quorate.transactions.encoding.imports import find, import_path
 from quorate.transactions.encoding.typed_dicts import unknown_key
 
 Function: TypeAlias = Callable[..., Any]
-AnyFunction = TypeVar("AnyFunction", bound=Function)
 
 RESULT: Final = "result"
 """The parameter by which a function gets what the action has returned, or None if it is unknown."""
@@ -40,7 +39,9 @@ _by_name: Final[dict[str, Function]] = {}
 _paths: Final[dict[Function, str]] = {}
 
 
-def step(name: str, *, formerly: Sequence[str] = ()) -> Callable[[AnyFunction], AnyFunction]:
+def step[AnyFunction: Function](
+    name: str, *, formerly: Sequence[str] = ()
+) -> Callable[[AnyFunction], AnyFunction]:
     """Give a function a stable name in transaction records, so that you can rename or move it.
 
     `formerly` lists earlier names, or paths such as `shop.orders:refund`, that open transactions
@@ -279,7 +280,7 @@ def _converted(value: object, kind: Any, function: Function) -> object:
         return msgspec.convert(value, kind, dec_hook=_validated)
     except msgspec.ValidationError as error:
         raise InvalidRequest(f"{shown(function)} does not take its value: {error}") from error
-    except (TypeError, NotImplementedError, NameError):
+    except TypeError, NotImplementedError, NameError:
         # msgspec does not know the type, or only type checkers import that of one of its fields.
         return value
 

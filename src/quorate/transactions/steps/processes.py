@@ -63,7 +63,7 @@ async def _receive(reader: asyncio.StreamReader) -> Any:
     try:
         size = int.from_bytes(await reader.readexactly(4))
         return pickle.loads(await reader.readexactly(size))  # noqa: S301  from our own process
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         return None
 
 

@@ -9,14 +9,13 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from quorate.platforms.processes import after_fork
 
 IDLE_SECONDS: Final = 30.0
 """How long a thread waits for another call. Programs keep connections for each thread."""
 
-Result = TypeVar("Result")
 Job: TypeAlias = Callable[[], Callable[[], None]]
 """Does the work, and returns what reports its end."""
 
@@ -43,7 +42,7 @@ def start(job: Job) -> None:
     inbox.put(job)
 
 
-def in_background(function: Callable[[], Result]) -> Future[Result]:
+def in_background[Result](function: Callable[[], Result]) -> Future[Result]:
     """Start a function in a thread at once: in a queue, it could wait for its own waiters."""
     future: Future[Result] = Future()
     future.set_running_or_notify_cancel()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TypeVar
 
 from quorate.errors import SnapshotDamaged, StorageError
 from quorate.hosting.groups.replica import Base, GroupLog
@@ -17,8 +16,6 @@ from quorate.tree.requests import SERVICE
 from quorate.tree.server.leader import TreeLeader
 from quorate.tree.server.state_files import STATE, StateFiles
 from quorate.tree.state import TreeState, decode_state, encode_state
-
-Result = TypeVar("Result")
 
 
 class ReplicaListener(Listener):
@@ -146,7 +143,7 @@ class TreeReplica:
         self._advance(base)
         return self._files.size_bytes
 
-    async def export(self, write: Callable[[Iterable[bytes]], Result]) -> Result:
+    async def export[Result](self, write: Callable[[Iterable[bytes]], Result]) -> Result:
         """Export the state."""
         return await self._host.bulk.run(write, encode_state(self.machine.capture()))
 

@@ -100,7 +100,7 @@ class CopyFiles(ABC, Generic[Content]):
         return ()
 
 
-def recover_groups(
+def recover_groups[Content](
     survivors: Survivors, kind: GroupKind, files: CopyFiles[Content]
 ) -> ServiceRecovery:
     """Give the node the best copy of each group of a kind. Raises DiskFull and StorageFailed."""
@@ -216,11 +216,11 @@ def _data_after(log: RecoveredGroup | None, base: Base) -> Sequence[tuple[int, b
     return [(each.index, each.data) for each in entries if each.kind is EntryKind.NORMAL]
 
 
-def _quorums(place: Place, copies: Sequence[Copy[Content]]) -> Sequence[Sequence[int]]:
+def _quorums[Content](place: Place, copies: Sequence[Copy[Content]]) -> Sequence[Sequence[int]]:
     return place.nodes, *(copies[0].quorums if copies else ())
 
 
-def _is_whole(place: Place, copies: Sequence[Copy[Content]]) -> bool:
+def _is_whole[Content](place: Place, copies: Sequence[Copy[Content]]) -> bool:
     """Return whether the first copy is certain to have every write that was acknowledged."""
     present = [copy.node.node_id for copy in copies if copy.has_its_log]
     return all(has_every_write(voters, present) for voters in _quorums(place, copies))

@@ -10,7 +10,7 @@ from collections.abc import (
     Iterator,
 )
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from quorate.engines.cluster.direct_call import DirectCall
 from quorate.errors import (
@@ -24,7 +24,6 @@ from quorate.sql.requests import (
     INTERRUPT,
 )
 
-Result = TypeVar("Result")
 INTERRUPTED: Final = "interrupted"
 
 
@@ -48,7 +47,7 @@ class Calls:
         """Whether no call is under way. Any thread may ask."""
         return not (self._unfinished or self._shielded or self.direct)
 
-    async def shield(self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    async def shield[Result](self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Await a call. In a transaction, it goes on if this is cancelled."""
         if self._state.transaction is None:
             return await call()
@@ -60,7 +59,9 @@ class Calls:
             task.add_done_callback(self._forget_shielded)
             raise
 
-    async def shield_to_commit(self, call: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    async def shield_to_commit[Result](
+        self, call: Callable[[], Coroutine[Any, Any, Result]]
+    ) -> Result:
         """Do the same, but after a cancellation wait for a commit that is under way."""
         try:
             return await self.shield(call)

@@ -30,7 +30,7 @@ async def read_stream(state: ClientState, query: Statement, *, streams: bool = F
 
 
 async def joined(
-    state: ClientState, first: Rows, parts: AsyncGenerator[Rows, None], *, streams: bool
+    state: ClientState, first: Rows, parts: AsyncGenerator[Rows], *, streams: bool
 ) -> Rows:
     """Return a result whose first part has come. If it `streams`, the rest is fetched on demand."""
     if streams:

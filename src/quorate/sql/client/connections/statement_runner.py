@@ -148,7 +148,7 @@ class StatementRunner:
             self._state.forget_transaction(is_undone=True)
         return results
 
-    async def _next_parts(self, transaction: OpenTransaction) -> AsyncGenerator[Rows, None]:
+    async def _next_parts(self, transaction: OpenTransaction) -> AsyncGenerator[Rows]:
         """Give the other parts of the last result of a transaction."""
         has_more = True
         while has_more:

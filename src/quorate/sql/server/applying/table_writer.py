@@ -66,7 +66,7 @@ class _TableWriter:
             return
         self._deferred = self._deferred or SpooledTemporaryFile(DEFERRED_BYTES_IN_MEMORY)  # noqa: SIM115  see `forget_deferred`
         self._deferred_checksum += part.checksum
-        for row in (*map(_changed, old, part.updated), *part.inserted):
+        for row in (*map(_changed, old, part.updated, strict=False), *part.inserted):
             self._deferred.write(frame(encode_row(row)))
 
     def finish(self) -> None:

@@ -60,7 +60,7 @@ class Capture(Protocol):
     def free_pages(self) -> None:
         """Give the file's free pages back."""
 
-    def finish(self) -> Generator[Effect, None, None]:
+    def finish(self) -> Generator[Effect]:
         """Return the effects. Run no statement of a user after this."""
 
     def close(self) -> None:
@@ -113,7 +113,7 @@ class StateCapture:
         ask(self._connection, FREE_PAGES)
         self._frees_pages = True
 
-    def finish(self) -> Generator[Effect, None, None]:
+    def finish(self) -> Generator[Effect]:
         """Return the effects. The commit fails if anything else changes after them."""
         connection = self._connection
         if self._triggers is not None:

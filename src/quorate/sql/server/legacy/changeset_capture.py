@@ -106,7 +106,7 @@ class ChangesetCapture:
         self._parts.append(SchemaChange(FREE_PAGES))
         self._record()
 
-    def finish(self) -> Generator[Effect, None, None]:
+    def finish(self) -> Generator[Effect]:
         """Return all parts, and stop recording."""
         self._cut()
         sequences = self._ask(SEQUENCES)

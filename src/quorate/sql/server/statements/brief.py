@@ -100,7 +100,7 @@ class BriefTexts:
         try:
             program = self._connection.execute(text, anything, can_cache=False, explain=1)
             steps = [(str(step[1]), str(step[5])) for step in program]
-        except (apsw.SQLError, UnicodeError):
+        except apsw.SQLError, UnicodeError:
             return False
         called = {name.partition("(")[0] for code, name in steps if code.startswith(_CALLS)}
         return (
@@ -121,7 +121,7 @@ def has_rows(connection: apsw.Connection, query: Statement, rows: Sequence[Row])
     cursor = connection.cursor()
     try:
         found = list(islice(cursor.execute(query.text, query.parameters[0]), len(rows) + 1))
-    except (apsw.Error, UnicodeError):
+    except apsw.Error, UnicodeError:
         return False
     finally:
         cursor.close(True)  # noqa: FBT003  apsw's name for it is "force"

@@ -66,7 +66,7 @@ def _moment(text: Any, zone: str | None = None, stored: str | None = None) -> da
     """Return the time of a text that was stored for one time zone, as it is in another."""
     try:
         moment = datetime.fromisoformat(text).replace(tzinfo=None)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     if stored is None or zone in (None, stored):
         return moment
@@ -86,7 +86,7 @@ def _time(text: Any) -> time | None:
         return moment.time()
     try:
         return time.fromisoformat(text).replace(tzinfo=None)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
 
 

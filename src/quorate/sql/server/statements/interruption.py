@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import apsw
 
@@ -13,7 +13,6 @@ from quorate.sql.server.statements import brief
 from quorate.sql.server.statements.rules import Rules
 from quorate.sql.server.statements.turns import TURNS
 
-Result = TypeVar("Result")
 CHECK_STEPS: Final = 100_000
 """After this many steps of SQLite's machine, a statement checks whether it has to stop."""
 
@@ -49,7 +48,7 @@ class Interruption:
         self._is_ended = False
         self.limit(0)
 
-    def briefly(self, function: Callable[..., Result], *arguments: object) -> Result:
+    def briefly[Result](self, function: Callable[..., Result], *arguments: object) -> Result:
         """Call a function that uses the connection, within the budget of the event loop.
 
         Raises NotBriefError if it exceeds that, and after any failure: only a thread reports those.
@@ -71,7 +70,7 @@ class Interruption:
             raise brief.NotBriefError
         return result
 
-    def taking_turns(self, function: Callable[..., Result], *arguments: object) -> Result:
+    def taking_turns[Result](self, function: Callable[..., Result], *arguments: object) -> Result:
         """Call a function whose slow statements share the cores with the other slow queries."""
         self._shares_cores = True
         try:

@@ -35,7 +35,7 @@ def too_large(reason: str) -> LimitExceeded:
     )
 
 
-def in_chunks(first: list[bytes], rest: Iterator[Effect]) -> Generator[Part, None, None]:
+def in_chunks(first: list[bytes], rest: Iterator[Effect]) -> Generator[Part]:
     """Return the only part of each entry of a large transaction. `first` is emptied."""
     first.reverse()
     buffer, count, effects = bytearray(), 0, 0

@@ -11,7 +11,7 @@ again afterwards, and go on only if all their results are the same.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import apsw
 import msgspec
@@ -61,7 +61,6 @@ from quorate.sql.server.statements.rules import STATE_TABLE
 from quorate.sql.server.writing.entry_maker import first_effects, in_chunks, too_large
 from quorate.sql.settings import PRIVATE_MARK
 
-Result = TypeVar("Result")
 OUTCOME_BYTES_KEPT: Final = 1_024
 """A retried write gets its result only if that is not larger."""
 LOCK: Final = f"DELETE FROM main.{STATE_TABLE} WHERE false"  # noqa: S608  a constant
@@ -138,7 +137,7 @@ class Writer:
         """What `_connection` is from, if it is not the shared one."""
         self._entry: Entry | None = None
         """The entry whose transaction is open."""
-        self._effects: Generator[Effect, None, None] | None = None
+        self._effects: Generator[Effect] | None = None
         self._large: _Large | None = None
         self._upgrades = False
         self._careful_batches = 0
@@ -151,7 +150,7 @@ class Writer:
         """Return whether statements are worth a try with `briefly`."""
         return self.is_upgraded and self._private is None and self._shared.are_brief(statements)
 
-    def briefly(self, method: Callable[..., Result], *arguments: object) -> Result:
+    def briefly[Result](self, method: Callable[..., Result], *arguments: object) -> Result:
         """Call a method on the event loop. Raises NotBriefError: roll back then."""
         return self._shared.interruption.briefly(method, *arguments)
 
@@ -230,7 +229,7 @@ class Writer:
         self._upgrades, self.is_light = True, False
         return self._make_entry(self._upgrade_effects(), [], [], wall_ms)
 
-    def _upgrade_effects(self) -> Generator[Effect, None, None]:
+    def _upgrade_effects(self) -> Generator[Effect]:
         sqlite = self._connection.sqlite
         if not self._connection.own(rowids.FIND):
             yield from rowids.all_rowids(sqlite)
@@ -510,7 +509,7 @@ class Writer:
 
     def _make_entry(
         self,
-        effects: Generator[Effect, None, None],
+        effects: Generator[Effect],
         outcomes: list[bytes | Refusal],
         receipts: Sequence[Receipt],
         wall_ms: int,

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
@@ -46,7 +46,6 @@ CATALOG: Final = "quorate_undo"
 """Where an engine keeps what is known of its tables."""
 WORK_SECONDS: Final = 600.0
 """How long a local commit or one try of an undo may take."""
-Result = TypeVar("Result")
 
 
 class UndoableBranch:
@@ -240,7 +239,7 @@ def _known(engine: AnyEngine) -> Catalog:
     return catalog
 
 
-async def _with_queries(
+async def _with_queries[Result](
     engine: AnyEngine,
     work: Callable[[Queries], Result],
     *,

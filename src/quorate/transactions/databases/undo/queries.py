@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, IntegrityError
@@ -23,7 +23,6 @@ NO_LIMIT: Final = f" LIMIT {2**63 - 1}"
 """In MariaDB and MySQL, sql_select_limit silently cuts off each query that has no LIMIT."""
 DENIED: Final = ((1142,), (1143,))
 """MariaDB's errors for a missing right on a table, and on a column."""
-Item = TypeVar("Item")
 
 
 class Catalog:
@@ -118,7 +117,9 @@ class Queries:
     def at(self, table: Table, keys: Iterable[Image], prefix: str = "") -> str:
         """Return the condition for the rows with some primary keys."""
         columns = [prefix + each.quoted + each.collation for each in table.key_columns]
-        return self.among(columns, (list(map(table.value, table.keys, key)) for key in keys))
+        return self.among(
+            columns, (list(map(table.value, table.keys, key, strict=False)) for key in keys)
+        )
 
     def rows_where(self, table: Table, condition: str, lock: str = "") -> list[Row]:
         """Return rows as they are now."""
@@ -192,6 +193,6 @@ def sqlstate(error: BaseException) -> str:
     return str(getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or "")
 
 
-def batches(items: Sequence[Item]) -> Iterator[Sequence[Item]]:
+def batches[Item](items: Sequence[Item]) -> Iterator[Sequence[Item]]:
     """Give as many items at a time as one query should name."""
     return (items[start : start + ROWS_AT_ONCE] for start in range(0, len(items), ROWS_AT_ONCE))

@@ -258,7 +258,10 @@ def _statements(
         yield f"DELETE FROM {table.only}{table.name} WHERE {queries.at(table, keys)}"
     elif queries.dialect == "postgresql":
         rows = (
-            [*(table.value(n, image[n]) for n in changed), *map(table.value, table.keys, key)]
+            [
+                *(table.value(n, image[n]) for n in changed),
+                *map(table.value, table.keys, key, strict=False),
+            ]
             for image, key in zip(wanted, keys, strict=True)
         )
         values = ", ".join(f"({', '.join(row)})" for row in rows)

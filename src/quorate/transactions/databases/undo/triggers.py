@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Final
+from typing import Any, Final
 
 from quorate.transactions.databases.undo.catalogs import (
     current_table,
@@ -171,7 +171,7 @@ def _postgresql(
             reason = "is truncated or altered" if is_altered else f"lacks the triggers of {COMMAND}"
             statement.refuse(f"{why}, and the table {schema}.{bare} {reason}")
     changes.check_size(queries.run(f"SELECT count(*) FROM pg_temp.{LOG}")[0][0])
-    found = []
+    found: list[tuple[Any, ...]] = []
     for oid, *name in queries.run(
         "SELECT c.oid::int8, nspname::text, relname::text FROM pg_class c JOIN pg_namespace n "
         f"ON n.oid = relnamespace WHERE c.oid IN (SELECT source FROM pg_temp.{LOG})"
