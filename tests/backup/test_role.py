@@ -104,7 +104,9 @@ def test_its_snapshot_has_no_secret_that_signs_tokens_for_the_cluster() -> None:
             image = await accounts_in_snapshot(cluster, client)
         assert len(image.secret) == 32
         since = next(each.since for each in image.accounts if each.name == "root")
-        token = jwt.encode({"username": "root", "revision": since, "exp": 2**32}, image.secret)
+        token = jwt.encode(
+            {"username": "root", "revision": since, "exp": 2**32}, jwt.Key.from_secret(image.secret)
+        )
         async with cluster.client(login=Credentials(token=token)) as client:
             await client.kv.put("key", "value")
 

@@ -44,7 +44,8 @@ def provider(directory: Path, content: bytes = b"", **settings: str) -> Identity
 
 def token(key: Any = KEY, algorithm: str = "ES256", kid: str = "", **claims: Any) -> str:
     claims = {"username": "ann", "exp": NOW + HOUR, **claims}
-    return jwt.encode(claims, key, algorithm, {"kid": kid} if kid else {})
+    loaded = None if algorithm == "none" else jwt.Key.load(key, algorithm)
+    return jwt.encode(claims, loaded, algorithm, {"kid": kid} if kid else {})
 
 
 def accepts(keys: IdentityProvider, given: str) -> bool:

@@ -191,7 +191,7 @@ def test_the_image_runs_a_node_with_its_extras_for_an_ordinary_user(image: Path)
                 client.accounts.add_user("root", "secret")
                 client.accounts.grant_role("root", "root")
                 client.accounts.enable()
-            token = jwt.encode({"username": "root", "exp": 2**32}, provider, "ES256")
+            token = jwt.encode({"username": "root", "exp": 2**32}, jwt.Key.load(provider, "ES256"))
             with Client(url, credentials=Credentials(token=token)) as client:
                 assert client.files.read("fruit/sorted") == b"apple\npear\n"
         finally:

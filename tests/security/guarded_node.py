@@ -142,7 +142,9 @@ class GuardedNode:
 
     def token(self, user: str, seconds: float = 3600) -> str:
         claims = {"sub": user, "aud": AUDIENCE, "exp": time.time() + self.seconds_ahead + seconds}
-        return jwt.encode(claims, self.signing_keys[user], "ES256", {"kid": user})
+        return jwt.encode(
+            claims, jwt.Key.load(self.signing_keys[user], "ES256"), headers={"kid": user}
+        )
 
     def publish_keys(self) -> None:
         keys = [

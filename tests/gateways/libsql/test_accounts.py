@@ -26,7 +26,9 @@ REFUSED = (401, "UNAUTHORIZED")
 
 
 def token_of(user: str, seconds: float = 3600) -> str:
-    return jwt.encode({"username": user, "exp": time.time() + seconds}, PROVIDER, "EdDSA")
+    return jwt.encode(
+        {"username": user, "exp": time.time() + seconds}, jwt.Key.load(PROVIDER, "EdDSA")
+    )
 
 
 @pytest.fixture(scope="module")

@@ -74,7 +74,7 @@ class IdentityProvider:
             if header.get("alg") not in algorithms or (name and header.get("kid", name) != name):
                 continue
             try:
-                claims = decode_claims(token, key, algorithms)
+                claims = decode_claims(token, key, header["alg"])
             except Unauthenticated as error:
                 reason = str(error.__cause__)
                 continue
@@ -106,12 +106,13 @@ def import_jwt() -> ModuleType:
     return import_module("jwt")
 
 
-def decode_claims(token: str, key: Any, algorithms: tuple[str, ...]) -> dict[str, Any]:
-    """Return the claims of a token if a key has signed it. Raises Unauthenticated."""
+def decode_claims(token: str, key: Any, algorithm: str) -> dict[str, Any]:
+    """Return the claims of a token if a key or a secret has signed it. Raises Unauthenticated."""
     jwt = import_jwt()
     options = {f"verify_{each}": False for each in _OWN_CHECKS}
+    load = jwt.Key.from_secret if isinstance(key, bytes) else jwt.Key.load
     try:
-        claims: dict[str, Any] = jwt.decode(token, key, list(algorithms), options=options)
+        claims: dict[str, Any] = jwt.decode(token, load(key, algorithm), options=options)
     except (jwt.PyJWTError, TypeError, ValueError, RecursionError) as error:
         raise Unauthenticated(f"the token is not valid for this cluster: {error}") from error
     return claims

@@ -111,7 +111,7 @@ class Logins:
         except jwt.PyJWTError, ValueError, RecursionError:
             raise Unauthenticated("the token is not valid for this cluster: it is no JWT") from None
         if is_own:
-            claims = decode_claims(token, self._machine.accounts.secret, (_OWN,))
+            claims = decode_claims(token, self._machine.accounts.secret, _OWN)
             user = str(claims.get("username"))
             by: Credential = "gateway" if claims.get("gateway") else "password"
             if by == "password":  # a gateway's never leaves the nodes, whose clocks may differ
@@ -157,7 +157,8 @@ class Logins:
         claims = {"username": login.user, "revision": login.since}
         claims |= {"exp": int(self._now()) + TOKEN_SECONDS}
         claims |= {"gateway": True} if login.by == "gateway" else {}
-        token: str = import_jwt().encode(claims, login.secret, algorithm=_OWN)
+        jwt = import_jwt()
+        token: str = jwt.encode(claims, jwt.Key.from_secret(login.secret, _OWN))
         return token
 
     def as_root(self) -> Credentials | None:
