@@ -106,6 +106,8 @@ take_conda minio minio-server
 take_conda mc minio-client
 # For the guide to S3. Debian's is too old to read AWS_ENDPOINT_URL.
 take_conda aws awscli
+# The last Java that Cassandra 5 starts on.
+take_conda java openjdk=17 /usr/local/lib/java/17
 # An engine for maps.
 take_conda mongod mongodb=8.0 /usr/local/lib/mongodb/8
 # The versions of Python that are supported, where every user can run them.

@@ -19,6 +19,8 @@ from quorate.local_cluster import free_ports
 from quorate.runtime.transport.tls import TlsConfig
 
 JARS: Final = Path("/usr/local/lib/cassandra")
+JAVA: Final = Path("/usr/local/lib/java/17/bin/java")
+"""Cassandra 5 does not start on Java 25."""
 HOW_TO_GET: Final = "Cassandra is not installed: run `make peers`"
 START_SECONDS: Final = 280.0
 ADMIN: Final = ("cassandra", "cassandra")
@@ -39,6 +41,11 @@ LOG: Final = """<configuration>
 <encoder><pattern>%date %level %msg%n</pattern></encoder></appender>
 <root level="INFO"><appender-ref ref="out"/></root>
 </configuration>"""
+
+
+def is_installed() -> bool:
+    """Return whether Cassandra and its Java are here."""
+    return JARS.exists() and JAVA.exists()
 
 
 class CassandraServers(Servers):
@@ -144,7 +151,7 @@ class CassandraServers(Servers):
         }
         small = ["-Xmx400m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
         return [
-            "java",
+            os.fspath(JAVA),
             *(["-Xms1g", "-Xmx1g"] if self._for_speed else small),
             f"-javaagent:{next(JARS.glob('jamm-*.jar'))}",
             *(f"--add-opens={each}=ALL-UNNAMED" for each in OPENED),

@@ -22,7 +22,7 @@ FEW_BUCKETS: Final = "buckets=32"
 
 def need(engine: str) -> None:
     """Skip the test unless an engine's server is installed."""
-    if "cassandra" in engine and not cassandra_servers.JARS.exists():
+    if "cassandra" in engine and not cassandra_servers.is_installed():
         pytest.skip(cassandra_servers.HOW_TO_GET)
     if "mongodb" in engine and not mongodb_servers.PROGRAMS.exists():
         pytest.skip(mongodb_servers.HOW_TO_GET)
