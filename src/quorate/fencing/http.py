@@ -77,7 +77,7 @@ def fencing_auth[AnyRequest: Request](held: Held) -> Callable[[AnyRequest], AnyR
 def fencing_client_middleware[AnyRequest: Request, Response](
     held: Held,
 ) -> Callable[[AnyRequest, Callable[[AnyRequest], Awaitable[Response]]], Awaitable[Response]]:
-    """Return a middleware for aiohttp's ClientSession (3.12 or later) that adds the headers.
+    """Return a middleware for aiohttp's ClientSession that adds the headers.
 
     If the lock may be lost, the request raises LockLost and is not sent.
     """

@@ -112,7 +112,7 @@ def transaction_auth[AnyRequest: Request](request: AnyRequest) -> AnyRequest:
 async def transaction_client_middleware[AnyRequest: Request, Response](
     request: AnyRequest, send: Callable[[AnyRequest], Awaitable[Response]]
 ) -> Response:
-    """Add the headers to a request: a middleware for aiohttp's ClientSession (3.12 or later)."""
+    """Add the headers to a request: a middleware for aiohttp's ClientSession."""
     on_status = _identify(request)
     response = await send(request)
     on_status(getattr(response, "status", 0))
