@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import sys
 from typing import Any
+from uuid import UUID
 
 import apsw
 import pytest
 
+from quorate.sql.server.statements.allowed_functions import AllowedFunctions
 from quorate.sql.server.statements.functions import add_functions
 
 
@@ -59,6 +61,22 @@ def test_the_spread_of_numbers_leaves_out_null(sqlite: apsw.Connection) -> None:
     assert population == pytest.approx(14 / 3)
     assert sample == pytest.approx(7**0.5)
     assert alone is None
+
+
+def test_uuidv7_gives_each_row_a_later_value(sqlite: apsw.Connection) -> None:
+    first, second = (each for (each,) in sqlite.execute("SELECT uuidv7() FROM (VALUES (1), (2))"))
+    assert first < second
+    assert (UUID(first).version, UUID(first).hex) == (7, first)
+    with pytest.raises(apsw.SQLError, match="wrong number of arguments"):
+        sqlite.execute("SELECT uuidv7(1)").fetchall()
+
+
+def test_a_user_s_own_uuidv7_comes_first() -> None:
+    connection, allowed = apsw.Connection(":memory:"), AllowedFunctions()
+    add_functions(connection)
+    allowed.allow("uuidv7", lambda: "mine")
+    allowed.add_to(connection)
+    assert connection.execute("SELECT uuidv7()").fetchall() == [("mine",)]
 
 
 def test_no_pattern_stops_a_node(sqlite: apsw.Connection) -> None:

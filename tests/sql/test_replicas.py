@@ -109,7 +109,9 @@ def copies(tmp_path: Path, request: pytest.FixtureRequest) -> Copies:
 
 def test_what_depends_on_chance_or_time_is_the_same_on_all_copies(copies: Copies) -> None:
     copies.run("CREATE TABLE t(id INTEGER PRIMARY KEY, at DEFAULT CURRENT_TIMESTAMP, x)")
-    copies.run("INSERT INTO t(x) VALUES (random()), (hex(randomblob(8)))")
+    copies.run("INSERT INTO t(x) VALUES (random()), (hex(randomblob(8))), (uuidv7())")
+    copies.run("CREATE TABLE u(id PRIMARY KEY DEFAULT (uuidv7()))")
+    copies.run("INSERT INTO u DEFAULT VALUES")
     assert copies.agree()
 
 

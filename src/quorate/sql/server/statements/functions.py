@@ -15,7 +15,7 @@ from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from functools import partial
 from typing import Any, Final
-from uuid import uuid4
+from uuid import uuid4, uuid7
 
 import apsw
 
@@ -38,6 +38,8 @@ def add_functions(connection: apsw.Connection) -> None:
         connection.create_scalar_function(name, _refusing(function), count, deterministic=True)
     connection.create_scalar_function("rand", _random, 0)
     connection.create_scalar_function("uuidv4", lambda *_: uuid4().hex, 0)
+    # With any number of arguments, so that a `--sql-function` of this name still replaces it.
+    connection.create_scalar_function("uuidv7", _uuid7)
     add_describe(connection)
     for name, make in AGGREGATES.items():
         connection.create_aggregate_function(name, make, 1)
@@ -57,6 +59,12 @@ def _refusing(function: Callable[..., Any]) -> Callable[..., Any]:
 
 def _random(*_: Any) -> float:
     return random.random()  # noqa: S311  no secrets are made of it
+
+
+def _uuid7(*arguments: Any) -> str:
+    if arguments:
+        raise apsw.SQLError("wrong number of arguments to function uuidv7()")
+    return uuid7().hex
 
 
 # Times. Django keeps them as text, like "2030-12-31 23:59:59.5".
