@@ -18,6 +18,7 @@ from django.conf import settings
 from django.db import IntegrityError, connection, models, transaction
 from django.db.models import Avg, Count, F, StdDev
 from django.db.models.functions import TruncMonth
+from django.test.utils import CaptureQueriesContext
 from tests.interruptions import Interruption, TimeLimit, at_each_point
 
 import quorate.sql
@@ -194,6 +195,12 @@ def test_the_functions_of_django_6_exist() -> None:
             "FROM (SELECT NULL AS n UNION ALL VALUES (6), (3))"
         )
         assert cursor.fetchall() == [(6, 2, 7, 5, 32)]
+
+
+def test_the_version_of_sqlite_costs_no_query_after_connecting() -> None:
+    with CaptureQueriesContext(connection) as queries:
+        assert connection.get_database_version() >= (3, 53)
+    assert queries.captured_queries == []
 
 
 @pytest.mark.slow

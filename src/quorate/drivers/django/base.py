@@ -52,6 +52,8 @@ REFERRING: Final = """
 _kept: Final[dict[tuple[int, str], Connection]] = {}
 """An idle connection to each database of this process. Django opens and closes others for each
 request, and they share its client."""
+_versions: Final[dict[str, tuple[int, ...]]] = {}
+"""The version of SQLite by alias. Django first asks when it connects, once for each alias."""
 
 
 def _login_of(settings: Mapping[str, Any]) -> Credentials | None:
@@ -267,10 +269,15 @@ class DatabaseWrapper(base.DatabaseWrapper):
             self.set_autocommit(True)
 
     def get_database_version(self) -> tuple[int, ...]:
-        """Return the version of SQLite on the node."""
-        with self.temporary_connection() as cursor:
-            version = cursor.execute("SELECT sqlite_version()").fetchone()[0]
-        return tuple(map(int, version.split(".")))
+        """Return the version of SQLite on the node.
+
+        Django asks whenever it compiles a `StringAgg`, so only the first call sends a query.
+        """
+        if self.alias not in _versions:
+            with self.temporary_connection() as cursor:
+                version = cursor.execute("SELECT sqlite_version()").fetchone()[0]
+            _versions[self.alias] = tuple(map(int, version.split(".")))
+        return _versions[self.alias]
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Connection:
         """Open a connection."""
