@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import os
 import sqlite3
@@ -71,7 +72,12 @@ def test_leaving_a_with_commits_and_an_exception_rolls_back(connect: Connect) ->
     assert connection.execute("SELECT x FROM t").fetchall() == [(1,)]
 
 
-def test_rows_types_and_numbers_are_as_in_sqlite3(connect: Connect) -> None:
+def test_rows_types_and_numbers_are_as_in_sqlite3(
+    connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The default adapter and converter are deprecated.
+    monkeypatch.setitem(sqlite3.adapters, (date, sqlite3.PrepareProtocol), date.isoformat)
+    monkeypatch.setitem(sqlite3.converters, "DATE", lambda text: date.fromisoformat(text.decode()))
     connection = connect(detect_types=sqlite3.PARSE_DECLTYPES)
     connection.row_factory = sqlite3.Row
     connection.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, day DATE)")
@@ -439,6 +445,49 @@ def test_a_dump_makes_the_same_database_in_a_file(connect: Connect) -> None:
         assert copy.execute("SELECT * FROM t").fetchall() == [("it's; here",)]
 
 
+def test_a_dump_with_a_filter_has_only_what_matches(connect: Connect) -> None:
+    connection = connect()
+    connection.executescript("CREATE TABLE sale(x); CREATE TABLE t(x); INSERT INTO sale VALUES (7)")
+    assert list(connection.iterdump(filter="sa%")) == [
+        "BEGIN TRANSACTION;",
+        "CREATE TABLE sale(x);",
+        'INSERT INTO "sale" VALUES(7);',
+        "COMMIT;",
+    ]
+
+
+@pytest.mark.parametrize(("size", "error"), [(1.0, TypeError), (1 << 64, OverflowError)])
+def test_a_wrong_size_for_fetchmany_is_refused_and_costs_no_row(
+    connect: Connect, size: object, error: type[Exception]
+) -> None:
+    cursor = connect().execute("VALUES (1), (2)")
+    with pytest.raises(error):
+        cursor.fetchmany(size)
+    cursor.arraysize = size
+    with pytest.raises(error):
+        cursor.fetchmany()
+    assert cursor.fetchmany(-1) == [(1,), (2,)]
+
+
+@pytest.mark.parametrize(("autocommit", "expected"), [(False, ["ROLLBACK"]), (True, [])])
+def test_closing_traces_the_rollback_of_a_connection_without_autocommit(
+    connect: Connect, *, autocommit: bool, expected: list[str]
+) -> None:
+    connection, traced = connect(autocommit=autocommit), list[str]()
+    connection.set_trace_callback(traced.append)
+    connection.close()
+    connection.close()
+    assert traced == expected
+
+
+def test_a_bad_trace_callback_does_not_keep_a_transaction_open(connect: Connect) -> None:
+    connection = connect(autocommit=False)
+    connection.execute("CREATE TABLE t(x)")
+    connection.set_trace_callback(lambda _: asyncio.sleep(0))
+    connection.close()
+    connect(timeout=1).execute("CREATE TABLE t(x)")
+
+
 def test_a_backup_is_a_database_of_sqlite3(connect: Connect) -> None:
     connection = connect()
     connection.executescript("CREATE TABLE t(x); INSERT INTO t VALUES (7);")
@@ -475,10 +524,24 @@ def test_statements_call_functions_of_python(connect: Connect) -> None:
         one.execute("SELECT halved(1)")
 
 
+def test_a_program_may_define_its_own_uuidv7(tmp_path: Path) -> None:
+    # In another process, because a function stays known to all databases of this one.
+    program = (
+        "import quorate.sql; c = quorate.sql.connect('memory:'); "
+        "c.create_function('uuidv7', 0, lambda: 'mine'); "
+        "print(*c.execute('SELECT uuidv7()').fetchone()); c.close()"
+    )
+    printed = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True)
+    assert printed == "mine\n"
+
+
 def test_what_nodes_can_t_do_is_refused_with_a_reason(connect: Connect) -> None:
     connection = connect()
     with pytest.raises(sqlite3.NotSupportedError, match="can't run on the nodes"):
         connection.create_aggregate("f", 0, object)
+    for method in (connection.getconfig, connection.setconfig):
+        with pytest.raises(sqlite3.NotSupportedError, match="use PRAGMA foreign_keys"):
+            method(sqlite3.SQLITE_DBCONFIG_ENABLE_FKEY)
     with pytest.raises(sqlite3.ProgrammingError, match="one statement at a time"):
         connection.execute("SELECT 1; SELECT 2")
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import operator
 import sqlite3
+import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -79,10 +81,12 @@ NOT_SUPPORTED: Final = {
     "create_window_function": "Python functions can't run on the nodes",
     "deserialize": "the database files are on the nodes",
     "enable_load_extension": "nodes don't load extensions",
+    "getconfig": "the options are set by the nodes; for foreign keys, use PRAGMA foreign_keys",
     "getlimit": "the limits are set by the nodes",
     "load_extension": "nodes don't load extensions",
     "serialize": "use backup()",
     "set_authorizer": "Python functions can't run on the nodes",
+    "setconfig": "the options are set by the nodes; for foreign keys, use PRAGMA foreign_keys",
     "setlimit": "the limits are set by the nodes",
 }
 """Methods of `sqlite3.Connection` that this one lacks, and why."""
@@ -520,10 +524,10 @@ class Connection:
                 return link.call(function)
             return link.call(lambda: _watched(function(), handler, link.connection.stop))
 
-    def iterdump(self) -> Iterator[str]:
-        """Return the SQL statements that make a copy of the database."""
+    def iterdump(self, *, filter: str | None = None) -> Iterator[str]:  # noqa: A002  as in sqlite3
+        """Return the SQL statements that copy the database, or what has a name LIKE `filter`."""
         self._check()
-        lines: Iterator[str] = import_module("sqlite3.dump")._iterdump(self)  # noqa: SLF001  as sqlite3
+        lines: Iterator[str] = import_module("sqlite3.dump")._iterdump(self, filter=filter)  # noqa: SLF001  as sqlite3
         return lines
 
     def blobopen(
@@ -616,6 +620,9 @@ class Connection:
             self._flushed()
         self._link = None
         try:
+            if self._autocommit is False and link.connection.needs_end:  # as `sqlite3` traces it
+                with suppress(sqlite3.ProgrammingError):  # a bad callback must not keep it open
+                    self._report("ROLLBACK")
             with translated():
                 link.close()
         except sqlite3.Error:
@@ -810,8 +817,10 @@ class Cursor:
         return None
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
-        """Return the next `size` rows, or fewer at the end."""
+        """Return the next `size` rows, or fewer at the end. A negative size means all."""
         size = self.arraysize if size is None else size
+        if size >= 0 and operator.index(size) > sys.maxsize:
+            raise OverflowError("the number of rows to fetch is too large")
         return self._fetch(None if size < 0 else size)
 
     def fetchall(self) -> list[Any]:

@@ -96,7 +96,8 @@ class DefinedFunctions:
         # Nodes find a function of the user by its name in Python.
         is_same = getattr(function, "__name__", name).lower() == name
         if self._is_here or (is_same and any(each.is_of_user for each in rivals)):
-            return any(not each.is_of_sqlite and not each.is_of_user for each in rivals)
+            is_ours = any(not each.is_of_sqlite and not each.is_of_user for each in rivals)
+            return is_ours and name != "uuidv7"  # the nodes let a user's own replace that one
         return bool(rivals)
 
     def _find_callers(self) -> None:
