@@ -35,6 +35,9 @@ NOT_IN_CPYTHON = {
         r"dbapi\.ConnectionTests\.test_connection_(limits|bad_limit_category)",
         r"dbapi\.CursorTests\.test_execute_too_many_params",
         r"dbapi\.ExtensionTests\.test_cursor_executescript_too_large_script",
+        r"hooks\.AuthorizerTests\.test_authorizer_concurrent_mutation_in_call",
+        r"hooks\.AuthorizerTests\.test_authorizer_concurrent_mutation_with_overflown_value",
+        r"hooks\.AuthorizerTests\.test_authorizer_invalid_signature",
         r"hooks\.CollationTests\.\w+",
         r"hooks\.ProgressTests\.\w+",
         r"hooks\.TraceCallbackTests\.test_trace_too_much_expanded_sql",
@@ -42,8 +45,10 @@ NOT_IN_CPYTHON = {
         r"regression\.RegressionTests\.test_(collation|executescript_step_through_select)",
         r"regression\.RegressionTests\.test_(large_sql|table_lock_cursor_non_readonly_select)",
     ),
+    "the nodes set the options of SQLite": (r"dbapi\.ConnectionTests\.test_connection_config",),
     "no calls of a connection, which are not documented": (
         r"dbapi\.ClosedConTests\.test_closed_call",
+        r"dbapi\.ConnectionTests\.test_connection_signature",
         r"dbapi\.ModuleTests\.test_disallow_instantiation",
         r"regression\.RegressionTests\.test_surrogates",
     ),
@@ -56,14 +61,41 @@ NOT_IN_CPYTHON = {
     ),
     "errors of a trace function are never printed": (
         r"hooks\.TraceCallbackTests\.test_trace_bad_handler",
+        r"hooks\.TraceCallbackTests\.test_trace_callback_concurrent_mutation_in_call",
+        r"hooks\.TraceCallbackTests\.test_trace_handler_invalid_signature",
     ),
     "a cursor has all its rows already, and text is UTF-8": (
         r"dbapi\.ConnectionTests\.test_connection_reinit",
         r"regression\.RegressionTests\.test_error_msg_decode_error",
     ),
-    "removed from SQLite or from Python": (
-        r"factory\.TextFactoryTests\.test_optimized_unicode",
-        r"transactions\.SpecialCommandTests\.test_pragma",
+    "removed from SQLite": (r"transactions\.SpecialCommandTests\.test_pragma",),
+    "a sequence still fills named placeholders, since programs rely on it": (
+        r"dbapi\.CursorTests\.test_execute_named_param_and_sequence",
+    ),
+    "a negative size still means all rows, and only fetchmany checks arraysize": (
+        r"dbapi\.CursorTests\.test_invalid_array_size",
+        r"dbapi\.CursorTests\.test_invalid_fetchmany",
+    ),
+    "no warnings about how sqlite3 takes its arguments in Python 3.15: ours stay as they are": (
+        r"dbapi\.ConnectionTests\.test_connect_positional_arguments",
+        r"factory\.ConnectionFactoryTests\.test_connection_factory_as_positional_arg",
+        r"hooks\.TraceCallbackTests\.test_set_trace_callback_keyword_args",
+    ),
+    "the default adapters of sqlite3 warn in the name of their caller, which is the driver": (
+        r"types\.DateTimeTests\.test_sqlite_date",
+        r"types\.DateTimeTests\.test_sqlite_timestamp",
+    ),
+    "deleting these raises AttributeError too, but in Python's words for a property": (
+        r"dbapi\.ConnectionTests\.test_connection_delete_isolation_level",
+        r"transactions\.AutocommitAttribute\.test_autocommit_delete",
+    ),
+    "the factories are plain attributes: only C needs a guard against deleting them": (
+        r"factory\.RowFactoryTests\.test_delete_connection_row_factory",
+        r"factory\.RowFactoryTests\.test_delete_connection_text_factory",
+        r"factory\.RowFactoryTests\.test_delete_cursor_row_factory",
+    ),
+    "Row is that of sqlite3, whose constructor takes only its own cursors": (
+        r"dbapi\.RowTests\.test_row_no_description",
     ),
 }
 NOT_IN_ASYNC_SQLALCHEMY = {
@@ -80,6 +112,12 @@ NOT_IN_ALEMBIC = {
 NOT_IN_DJANGO = {
     "the name of a database is a URL": (
         r"TestDbSignatureTests\.test_get_test_db_clone_settings_name",
+        r"TestDbSignatureTests\.test_setup_worker_connection_respects_test_database_name",
+    ),
+    "the nodes set the limits, so there is no getlimit or setlimit": (
+        r"FeaturesTests\.test_max_query_params_respects_variable_limit",
+        r"LastExecutedQueryTest\.test_parameter_count_exceeds_variable_or_column_limit",
+        r"SQLiteOperationsTests\.test_bulk_batch_size_respects_variable_limit",
     ),
 }
 DJANGO_PARTS = (

@@ -4,7 +4,6 @@ DATABASES = {
     name: {"ENGINE": "quorate.sql.django", "NAME": f"memory:django/{name}"}
     for name in ("default", "other")
 }
-DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 SECRET_KEY = "not secret"
 USE_TZ = False
