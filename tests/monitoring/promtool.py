@@ -7,13 +7,13 @@ import re
 import shutil
 import subprocess
 import time
-import urllib.request
 from collections.abc import Iterable, Mapping
 from importlib.resources import files
 from pathlib import Path
 from typing import Final, TypeAlias
 
 import pytest
+from tests.fetching import fetch
 from tests.waiting import PATIENCE_SECONDS
 
 from quorate.local_cluster import LocalNode
@@ -41,10 +41,7 @@ def promtool(*arguments: str | Path, given: str = "") -> None:
 
 def page_of(node: LocalNode) -> str:
     """Return a node's page. Raises OSError if it does not answer."""
-    url = f"http://{node.http}/metrics"
-    with urllib.request.urlopen(url, timeout=PATIENCE_SECONDS) as response:
-        page: bytes = response.read()
-        return page.decode()
+    return fetch(f"http://{node.http}/metrics", seconds=PATIENCE_SECONDS).decode()
 
 
 def scrape(nodes: Iterable[LocalNode]) -> Scrape:

@@ -7,13 +7,13 @@ import re
 import shutil
 import subprocess
 import sys
-import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from tests.fetching import fetch
 from tests.shared_servers import SharedServers
 from tests.waiting import until
 
@@ -58,8 +58,7 @@ def running(command: list[str], directory: Path, **variables: str) -> Iterator[N
 
 
 def answer(url: str, method: str = "GET") -> bytes:
-    with urllib.request.urlopen(urllib.request.Request(url, method=method), timeout=30) as found:
-        return bytes(found.read())
+    return fetch(url, method, seconds=30)
 
 
 def answers(url: str) -> bool:

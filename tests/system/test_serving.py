@@ -9,10 +9,10 @@ import socket
 import sqlite3
 import subprocess
 import sys
-import urllib.request
 from pathlib import Path
 
 import pytest
+from tests.fetching import fetch
 from tests.waiting import PATIENCE_SECONDS, until
 
 import quorate
@@ -34,23 +34,21 @@ def quorate_command(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def fetch(address: str, path: str) -> str:
-    with urllib.request.urlopen(f"http://{address}{path}", timeout=PATIENCE_SECONDS) as response:
-        body: bytes = response.read()
-        return body.decode()
+def text_at(address: str, path: str) -> str:
+    return fetch(f"http://{address}{path}", seconds=PATIENCE_SECONDS).decode()
 
 
 def test_every_node_answers_over_http(shared: LocalCluster) -> None:
     for node in shared.nodes:
-        assert json.loads(fetch(node.http, "/health")) == {"health": True}
-        assert "version" in json.loads(fetch(node.http, "/version"))
-        assert "quorate_commit_index" in fetch(node.http, "/metrics")
+        assert json.loads(text_at(node.http, "/health")) == {"health": True}
+        assert "version" in json.loads(text_at(node.http, "/version"))
+        assert "quorate_commit_index" in text_at(node.http, "/metrics")
 
 
 def test_databases_have_figures_and_a_status(shared: LocalCluster) -> None:
     with quorate.Client(shared.url) as client:
         client.database('serving "it"').execute("CREATE TABLE t(x)")
-    pages = [fetch(node.http, "/metrics") for node in shared.nodes]
+    pages = [text_at(node.http, "/metrics") for node in shared.nodes]
     leads = 'quorate_database_is_leader{database="serving \\"it\\""}'
     assert sorted(line for page in pages for line in page.splitlines() if leads in line) == [
         f"{leads} 0",
@@ -171,7 +169,7 @@ async def answer() -> None: ...
 
 def test_open_transactions_are_counted(cluster: LocalCluster) -> None:
     def counted() -> set[str]:
-        pages = [fetch(node.http, "/metrics") for node in cluster.nodes]
+        pages = [text_at(node.http, "/metrics") for node in cluster.nodes]
         lines = (line for page in pages for line in page.splitlines())
         return {line for line in lines if line.startswith("quorate_transactions_open")}
 

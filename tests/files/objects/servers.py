@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 import shutil
-import urllib.request
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from tests.fetching import fetch
 from tests.transactions.databases.servers import Server
 from tests.waiting import until
 
@@ -52,8 +52,8 @@ class Minio(Server):
         ]
 
     def _is_ready(self) -> bool:
-        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with suppress(OSError), direct.open(f"{self.address}/minio/health/cluster", timeout=5):
+        with suppress(OSError):
+            fetch(f"{self.address}/minio/health/cluster", seconds=5)
             return True
         return False
 

@@ -14,10 +14,11 @@ import subprocess
 import sys
 import tempfile
 import time
-import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
+
+from tests.fetching import fetch
 
 from quorate.local_cluster import free_ports
 
@@ -145,11 +146,7 @@ class Member:
     def status(self) -> dict[str, Any]:
         """Return what Patroni says of its server; nothing when it does not answer."""
         try:
-            with urllib.request.urlopen(
-                f"http://127.0.0.1:{self._rest}/patroni", timeout=PATIENCE
-            ) as answer:
-                told: dict[str, Any] = json.load(answer)
-                return told
+            return json.loads(fetch(f"http://127.0.0.1:{self._rest}/patroni", seconds=PATIENCE))
         except OSError:
             return {}
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from tests.fetching import fetch
 from tests.waiting import until
 
 from quorate.codecs.etcd.messages import MESSAGES
@@ -58,8 +58,7 @@ def alive(process: int) -> bool:
 
 def lives(node: LocalNode) -> bool:
     """Whether some process of the gateway answers a new connection."""
-    with urllib.request.urlopen(f"http://{node.etcd}/livez", timeout=PATIENCE_SECONDS) as answer:
-        return bool(answer.read() == b"ok\n")
+    return fetch(f"http://{node.etcd}/livez", seconds=PATIENCE_SECONDS) == b"ok\n"
 
 
 @pytest.mark.soak
