@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import suppress
 
 import psutil
@@ -17,13 +16,13 @@ def descendants(root: int) -> list[int]:
     return []
 
 
-def workers() -> list[int]:
-    """Return the sort workers of this process, directly started or not."""
+def workers_of(parent: int) -> list[int]:
+    """Return the sort workers that a process has started itself, not those of its nodes."""
     found = []
-    for process in descendants(os.getpid()):
+    for process in psutil.Process(parent).children():
         with suppress(psutil.Error):
-            if "quorate.sorting.workers.worker" in " ".join(psutil.Process(process).cmdline()):
-                found.append(process)
+            if "quorate.sorting.workers.worker" in " ".join(process.cmdline()):
+                found.append(process.pid)
     return found
 
 

@@ -22,7 +22,7 @@ from quorate.errors import ConfigurationError, DiskFull, SortFailed
 from quorate.sorting import KEYS, Records, check_sorted, generate_records
 
 from .inline import left_beside
-from .processes import descendants, workers
+from .processes import descendants
 
 pytestmark = [pytest.mark.slow, pytest.mark.system]
 MIB = 1 << 20
@@ -42,7 +42,9 @@ def records(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize("phase", rest_in_soak(PHASES, 1))
 @pytest.mark.slow
-def test_a_worker_that_is_killed_is_replaced(records: Path, tmp_path: Path, phase: str) -> None:
+def test_a_worker_that_is_killed_is_replaced(
+    records: Path, tmp_path: Path, phase: str, workers
+) -> None:
     killed: list[int] = []
 
     def told(now: str, done: int, _total: int) -> None:
@@ -222,7 +224,7 @@ def test_two_sorts_can_not_write_the_same_output(records: Path, tmp_path: Path) 
     assert check_sorted(output, format=Records()).fine
 
 
-def test_a_cancelled_sort_leaves_no_files(records: Path, tmp_path: Path) -> None:
+def test_a_cancelled_sort_leaves_no_files(records: Path, tmp_path: Path, workers) -> None:
     async def cancelled() -> None:
         begun = asyncio.Event()
         sorting = asyncio.ensure_future(

@@ -15,7 +15,6 @@ import pytest
 from pyarrow import csv, parquet
 from tests.seeds import rest_in_soak
 from tests.sorting.inline import left_beside
-from tests.sorting.processes import workers
 from tests.system import small_disks
 
 import quorate
@@ -59,7 +58,7 @@ def packed(rows: pa.Table, tmp_path: Path) -> Path:
 
 
 def test_workers_end_before_the_files_are_deleted(
-    path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, workers
 ) -> None:
     working: list[list[int]] = []
     delete = Workspace.delete
@@ -75,7 +74,7 @@ def test_workers_end_before_the_files_are_deleted(
 
 @pytest.mark.parametrize("phase", rest_in_soak(["unpack", "buckets", "join"], 1))
 @pytest.mark.slow
-def test_a_worker_that_is_killed_is_replaced(packed: Path, phase: str) -> None:
+def test_a_worker_that_is_killed_is_replaced(packed: Path, phase: str, workers) -> None:
     output, other = packed.with_name("out"), packed.with_name("other.gz")
     other.write_bytes(packed.read_bytes())
     killed: list[int] = []
