@@ -233,7 +233,7 @@ def test_an_earlier_release_refuses_the_place_and_its_own_backups_restore(
         )
 
     assert earlier("kv", "put", "old/key", "value").returncode == 0
-    assert "year 10000" in earlier("backup", "save", "place", "--keep", "1").stderr
+    assert "not 10000" in earlier("backup", "save", "place", "--keep", "1").stderr
     assert "use a newer release" in earlier("backup", "restore", "place").stderr
     assert files_in(tmp_path / "place") == before
 

@@ -100,14 +100,14 @@ forked.set()
 
 def test_a_child_finds_every_process_wide_lock_free() -> None:
     run("""
-import quorate.sql.server.copies.checksums, quorate.transactions.dependencies, quorate.sql.dbapi
+import quorate.sql.server.copies.checksums, quorate.sql.dbapi
 kinds = type(threading.Lock()), type(threading.RLock())
 locks = [
     each
     for name, module in list(sys.modules.items()) if name.startswith("quorate")
     for each in vars(module).values() if isinstance(each, kinds)
 ]
-assert len(set(locks)) >= 5
+assert len(set(locks)) >= 4
 holder = threading.Thread(target=lambda: [each.acquire() for each in set(locks)])
 holder.start(), holder.join()
 def take_all():

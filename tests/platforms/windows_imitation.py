@@ -9,6 +9,7 @@ import getpass  # noqa: F401
 import multiprocessing.connection  # noqa: F401
 import os
 import select
+import shutil  # noqa: F401
 import signal
 import socket
 import ssl  # noqa: F401
@@ -32,6 +33,7 @@ def not_implemented(*_: object) -> None:
 
 
 sysconfig.get_config_vars()
+asyncio.set_event_loop(None)  # at its first use, asyncio chooses by the system too
 for module, names in MISSING.items():
     for name in names.split():
         vars(module).pop(name, None)

@@ -10,6 +10,17 @@ import pytest
 ROOT = Path(__file__).parents[2]
 WITH_ENGINES = "dde42f43"
 """It has stores in PostgreSQL, files in object stores, and maps in Cassandra and MongoDB."""
+PATCHES = (
+    # They made the directories of tables so that only root could enter.
+    ("runtime/*.py", "READERS, mode=0o600", "READERS, mode=0o700"),
+    # They were written for Python 3.11. Later ones don't find the names in a recursive alias.
+    (
+        "client/lazy.py",
+        "ForwardRef(found, module=module)",
+        'ForwardRef(found.replace(name, "object"))',
+    ),
+)
+"""What earlier versions need to run in the tests. None changes what they store or send."""
 
 
 def source_of(version: str, directory: Path) -> str:
@@ -23,7 +34,7 @@ def source_of(version: str, directory: Path) -> str:
         pytest.skip(f"the history of this copy does not have {version}")
     directory.mkdir()
     subprocess.run(["tar", "-x", "-C", str(directory)], input=archive.stdout, check=True)
-    # As they were, these versions made the directories of tables so that only root could enter.
-    for module in directory.glob("src/quorate/runtime/*.py"):
-        module.write_text(module.read_text().replace("READERS, mode=0o600", "READERS, mode=0o700"))
+    for pattern, old, new in PATCHES:
+        for module in directory.glob(f"src/quorate/{pattern}"):
+            module.write_text(module.read_text().replace(old, new))
     return str(directory / "src")
