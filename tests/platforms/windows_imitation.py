@@ -37,6 +37,7 @@ asyncio.set_event_loop(None)  # at its first use, asyncio chooses by the system 
 for module, names in MISSING.items():
     for name in names.split():
         vars(module).pop(name, None)
+os.process_cpu_count = os.cpu_count  # as wherever there is no `sched_getaffinity`
 sys.modules.update(dict.fromkeys(("fcntl", "resource", "uvloop", "caio", "pwd", "termios")))
 asyncio.SelectorEventLoop.add_signal_handler = not_implemented
 sys.platform = "win32"
