@@ -305,3 +305,13 @@ def test_a_cancelled_call_that_never_ends_does_not_hold_up_the_next(monkeypatch)
             with pytest.raises(KeyboardInterrupt):
                 client._portal.call(stuck)
         assert client.kv.get("a") is None
+
+
+@pytest.mark.timeout(60)
+def test_an_error_while_its_thread_starts_is_raised_instead_of_waited_out(monkeypatch) -> None:
+    def fail(**_: object) -> None:
+        raise MemoryError
+
+    monkeypatch.setattr("quorate.client.portal.LastingExecutor", fail)
+    with pytest.raises(MemoryError):
+        LoopThread()

@@ -107,11 +107,13 @@ class LoopThread:
         except BaseException:
             self.stop()
             raise
-        if self._failure is not None:
+        if isinstance(self._failure, OSError | RuntimeError):
             raise Unavailable(
                 f"the client can't start ({self._failure}): close other clients, or raise the "
                 "limit of open files (ulimit -n)"
             )
+        if self._failure is not None:
+            raise self._failure
         if kept is not None:
             kept[:] = [self]
 
@@ -141,13 +143,15 @@ class LoopThread:
     def _run(self) -> None:
         try:
             loop = self.loop = new_event_loop()
-        except (OSError, RuntimeError) as error:
+            asyncio.set_event_loop(loop)
+            # Drivers use it too, such as that of MongoDB for the handshakes of TLS.
+            loop.set_default_executor(LastingExecutor(thread_name_prefix="asyncio"))
+            park_at_exit(loop)
+        except Exception as error:  # noqa: BLE001  the constructor waits, and raises it
+            if hasattr(self, "loop"):
+                self.loop.close()
             self._fail(error)
             return
-        asyncio.set_event_loop(loop)
-        park_at_exit(loop)
-        # Drivers use it too, such as that of MongoDB for the handshakes of TLS.
-        loop.set_default_executor(LastingExecutor(thread_name_prefix="asyncio"))
         self._started.release()
         try:
             self._serve()
