@@ -250,7 +250,11 @@ def test_a_new_group_starts_at_the_offsets_of_kafkas_group(topic, others):
 def test_quotas_slow_the_client_down_for_longer_than_its_timeout(tmp_path):
     with KafkaServers(tmp_path, 1) as kafka:
         quotas = "producer_byte_rate=150000,consumer_byte_rate=150000"
-        tool = [*java("kafka.admin.ConfigCommand"), "--bootstrap-server", kafka.addresses[0]]
+        tool = [
+            *java("org.apache.kafka.tools.ConfigCommand"),
+            "--bootstrap-server",
+            kafka.addresses[0],
+        ]
         change = ["--alter", "--add-config", quotas, "--entity-type", "clients", "--entity-default"]
         subprocess.run([*tool, *change], check=True, capture_output=True)
         with Client("memory:", streams=kafka.url, timeout=5) as client:
