@@ -107,13 +107,13 @@ class LoopThread:
         except BaseException:
             self.stop()
             raise
-        if isinstance(self._failure, OSError | RuntimeError):
+        if self._failure is not None:
+            if not isinstance(self._failure, OSError | RuntimeError):
+                raise self._failure
             raise Unavailable(
                 f"the client can't start ({self._failure}): close other clients, or raise the "
                 "limit of open files (ulimit -n)"
             )
-        if self._failure is not None:
-            raise self._failure
         if kept is not None:
             kept[:] = [self]
 

@@ -17,7 +17,7 @@ else:
     ) -> Callable[[Function], Function]:
         """Mark a former name. It warns nobody, but editors strike it out, and the manual skips it.
 
-        Type checkers take this for the decorator of `typing_extensions`, which is slow to import.
+        Type checkers take this for the decorator of `warnings`.
         """
         del category
 
