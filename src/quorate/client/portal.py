@@ -108,12 +108,7 @@ class LoopThread:
             self.stop()
             raise
         if self._failure is not None:
-            if not isinstance(self._failure, OSError | RuntimeError):
-                raise self._failure
-            raise Unavailable(
-                f"the client can't start ({self._failure}): close other clients, or raise the "
-                "limit of open files (ulimit -n)"
-            )
+            raise self._failure
         if kept is not None:
             kept[:] = [self]
 
@@ -137,6 +132,11 @@ class LoopThread:
             self._fail(error)
 
     def _fail(self, error: Exception) -> None:
+        if isinstance(error, OSError | RuntimeError):
+            error = Unavailable(
+                f"the client can't start ({error}): close other clients, or raise the "
+                "limit of open files (ulimit -n)"
+            )
         self._failure = error
         self._started.release()
 
