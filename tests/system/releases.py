@@ -19,6 +19,14 @@ PATCHES = (
         "ForwardRef(found, module=module)",
         'ForwardRef(found.replace(name, "object"))',
     ),
+    # Nor do they ask a defaultdict for the names that it lacks.
+    (
+        "store/arguments.py",
+        "    return typing.get_type_hints(function, localns=names)",
+        "    import re\n"
+        "    words = re.findall(r'\\w+', str(function.__annotations__))\n"
+        "    return typing.get_type_hints(function, localns={each: names[each] for each in words})",
+    ),
 )
 """What earlier versions need to run in the tests. None changes what they store or send."""
 
