@@ -23,9 +23,11 @@ PATCHES = (
     (
         "store/arguments.py",
         "    return typing.get_type_hints(function, localns=names)",
-        "    import re\n"
-        "    words = re.findall(r'\\w+', str(function.__annotations__))\n"
-        "    return typing.get_type_hints(function, localns={each: names[each] for each in words})",
+        (
+            "    import re\n"
+            "    words = re.findall(r'\\w+', str(function.__annotations__))\n"
+            "    return typing.get_type_hints(function, localns={each: names[each] for each in words})"
+        ),
     ),
 )
 """What earlier versions need to run in the tests. None changes what they store or send."""
