@@ -26,7 +26,7 @@ PATCHES = (
         (
             "    import re\n"
             "    words = re.findall(r'\\w+', str(function.__annotations__))\n"
-            "    return typing.get_type_hints(function, localns={each: names[each] for each in words})"
+            "    return typing.get_type_hints(function, localns={x: names[x] for x in words})"
         ),
     ),
 )
