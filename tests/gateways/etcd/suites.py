@@ -66,7 +66,7 @@ SUITES = {
         "etcd3",
         "0.12.0",
         (
-            *("pytest<8", "protobuf<4", "grpcio<1.60", "tenacity==6.3.1", "hypothesis==6.30.0"),
+            *("pytest<9", "protobuf<4", "grpcio", "tenacity==6.3.1", "hypothesis"),
             *("mock", "six", "pifpaf"),
         ),
         {
