@@ -32,7 +32,7 @@ SORTS: Final = all(map(importlib.util.find_spec, ("pyarrow", "numpy")))
 LOG: Final = "log.jsonl"
 COMPLAINT: Final = "quorate: "
 """Begins the line with which a command reports why it ends."""
-LATE_SECONDS: Final = 10.0
+LATE_SECONDS: Final = 30.0
 START_SECONDS: Final = 60.0
 FIRST_PORT: Final = 10_000
 LAST_PORT: Final = 32_000
@@ -83,8 +83,8 @@ class LocalNode:
         self.launcher: tuple[str, ...] = ()
         """A command that executes the node's command in its own process, such as `setpriv`."""
         self.process: subprocess.Popen[bytes] | None = None
-        self.has_answered = False
-        """Whether `status` has got an answer from the present process."""
+        self.has_joined = False
+        """Whether `status` has seen that the present process has applied an entry of the log."""
         self._log_start = 0
         self._complaint: str | None = None
         """What `complaint` has read, since others ask it again and again."""
@@ -112,7 +112,7 @@ class LocalNode:
             command += [gateway.option, address] if address else []
         with open_private(self.directory / LOG, "ab") as log:
             self._log_start = log.tell()
-            self._complaint, self.has_answered = None, False
+            self._complaint, self.has_joined = None, False
             self.process = subprocess.Popen(  # noqa: S603  our own interpreter and module
                 [*self.launcher, *command, *self.options, *extra],
                 stdin=subprocess.DEVNULL,
@@ -156,6 +156,14 @@ class LocalNode:
                     await asyncio.sleep(0.05)
         return self.running
 
+    async def wait_until_joined(self, seconds: float) -> None:
+        """Wait until the node is a working member or has ended, but not longer than `seconds`."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while self.running and not self.has_joined:
+                    await asyncio.sleep(0.05)
+                    await self.status()
+
     async def status(self) -> Status | None:
         """Return the node's status, or None if it does not answer.
 
@@ -173,7 +181,7 @@ class LocalNode:
             return None
         if self.etcd and not status.etcd:
             return None
-        self.has_answered = True
+        self.has_joined |= status.applied_index > 0
         return status
 
 
@@ -278,15 +286,19 @@ class LocalCluster:
     async def ready(self, late_seconds: float = LATE_SECONDS) -> LocalNode:
         """Wait until a leader serves, and return it; raises Unavailable after a minute.
 
-        Nodes that are still starting then get `late_seconds` more.
+        Nodes that have not joined yet then get `late_seconds` more. One that starts empty after the
+        first election can't vote until it has heard from every other node. Until then, the cluster
+        may not survive the loss of one.
         """
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
             for node, status in zip(self.nodes, await self.statuses(), strict=True):
                 if status is not None and status.role == "leader" and status.applied_index:
-                    late = (each for each in self.nodes if late_seconds and not each.has_answered)
-                    await asyncio.gather(*(each.wait_until_up(late_seconds) for each in late))
-                    return node
+                    late = [each for each in self.nodes if each.running and not each.has_joined]
+                    if not late or not late_seconds:
+                        return node
+                    await asyncio.gather(*(each.wait_until_joined(late_seconds) for each in late))
+                    return await self.ready(0)  # the leader may have changed meanwhile
             ended = [node for node in self.nodes if not node.running]
             if 2 * len(ended) >= len(self.nodes):
                 logs = ended[0].directory / LOG

@@ -9,7 +9,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.joining import all_joined
 
 import quorate
 from quorate.local_cluster import LocalCluster
@@ -28,7 +27,7 @@ def test_a_database_whose_only_node_is_down_fails_status_until_it_is_dropped(
 
     cluster.start()
     try:
-        asyncio.run(all_joined(cluster))
+        asyncio.run(cluster.ready())
         assert run("copies", "1").returncode == 0
         assert run("copies").stdout == "1\n"
         with quorate.Client(cluster.url) as client:

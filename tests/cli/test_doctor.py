@@ -17,7 +17,6 @@ from pathlib import Path
 
 import pytest
 import trustme
-from tests.joining import all_joined
 from tests.runtime.transport.authorities import add_to, ending, in_days, revocations
 from tests.shared_servers import SharedServers
 from tests.system.small_disks import fill, mount, mountable, unmount
@@ -382,7 +381,7 @@ def test_a_node_that_others_do_not_reach_is_found(capsys: Capture, tmp_path: Pat
     cluster = LocalCluster(tmp_path / "cluster", 3, 0)
     cluster.start()
     try:
-        asyncio.run(all_joined(cluster))
+        asyncio.run(cluster.ready())
         silent, other, _ = cluster.nodes
         os.kill(silent.pid, signal.SIGSTOP)
         until(

@@ -1,7 +1,8 @@
-"""The nodes of `quorate dev` get ports of their own, and the user hears what is not as asked."""
+"""The nodes of `quorate dev`: their ports, the notes to the user, and when they are ready."""
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from pathlib import Path
 
@@ -81,3 +82,38 @@ def test_a_port_that_can_not_be_is_refused(tmp_path: Path) -> None:
     for port in (-1, 65_500, 99_999):
         with pytest.raises(ConfigurationError, match="--port must be between 0 and"):
             LocalCluster(tmp_path, 3, port)
+
+
+@pytest.mark.slow
+@pytest.mark.system
+def test_a_cluster_is_ready_only_when_a_late_node_can_vote(tmp_path: Path) -> None:
+    cluster = LocalCluster(tmp_path, 5, 0)
+    *early, late = cluster.nodes
+    ask, answers = late.status, []
+
+    async def body() -> None:
+        for node in early:
+            node.start()
+        leader = await cluster.ready()
+        # The late node answers, but can't join before it has heard from this one.
+        absent = next(node for node in early if node is not leader)
+        absent.kill()
+        late.start()
+        assert await late.wait_until_up(60)
+
+        async def ask_and_bring_back():
+            answers.append(await ask())
+            if len(answers) > 3 and not absent.running:
+                absent.start()
+            return answers[-1]
+
+        late.status = ask_and_bring_back
+        await cluster.ready()
+
+    try:
+        asyncio.run(body())
+    finally:
+        cluster.stop()
+    applied = [each.applied_index for each in answers if each is not None]
+    assert applied[0] == 0
+    assert applied[-1] > 0

@@ -18,7 +18,6 @@ from random import Random
 import pytest
 import trustme
 from tests.engines.certificates import certificate
-from tests.joining import all_joined
 from tests.waiting import until
 
 import quorate
@@ -38,7 +37,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     started = LocalCluster(tmp_path_factory.mktemp("cluster"), 3, 0)
     started.start()
     try:
-        asyncio.run(all_joined(started))
+        asyncio.run(started.ready())
         yield started
     finally:
         for node in started.nodes:

@@ -19,7 +19,6 @@ from typing import Any
 
 import pytest
 from tests.client.test_interruptions import new_name
-from tests.joining import all_joined
 from tests.seeds import rest_in_soak, seeds_of_run
 from tests.sql.test_like_sqlite3_module import User
 from tests.waiting import PATIENCE_SECONDS, until
@@ -41,7 +40,7 @@ def started_cluster(directory: Path, size: int) -> Iterator[LocalCluster]:
     started = LocalCluster(directory, size, 0)
     started.start()
     try:
-        asyncio.run(all_joined(started))
+        asyncio.run(started.ready())
         yield started
     finally:
         for node in started.nodes:

@@ -17,7 +17,6 @@ import msgspec
 import pytest
 import trustme
 from tests.engines.certificates import certificate
-from tests.joining import all_joined
 from tests.system import ordinary_user, small_disks
 from tests.waiting import until
 
@@ -70,7 +69,7 @@ def unprivileged() -> Iterator[LocalCluster]:
 def running(cluster: LocalCluster) -> Iterator[LocalCluster]:
     cluster.start()
     try:
-        asyncio.run(all_joined(cluster))
+        asyncio.run(cluster.ready())
         yield cluster
     finally:
         cluster.stop()

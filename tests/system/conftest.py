@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.joining import all_joined
 from tests.shared_servers import SharedServers
 
 from quorate.local_cluster import LocalCluster
@@ -19,7 +18,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     started = LocalCluster(tmp_path / "cluster", 3, 0)
     started.start()
     try:
-        asyncio.run(all_joined(started))
+        asyncio.run(started.ready())
         yield started
     finally:
         for node in started.nodes:

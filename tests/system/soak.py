@@ -18,7 +18,6 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from random import Random
 
-from tests.joining import all_joined
 from tests.system import ordinary_user, small_disks
 from tests.system.namespaces import Network, cluster_in, inside, unavailable
 from tests.system.workloads import same_state
@@ -83,7 +82,7 @@ class Soak:
     async def run(self, seed: int) -> list[str]:
         """Run, let the cluster heal, and return what the checkers found."""
         chance = Random(seed)
-        await all_joined(self._cluster)
+        await self._cluster.ready()
         clients = [quorate.AsyncClient(self._cluster.url, timeout=10) for _ in STORE.workloads]
         tasks = [
             asyncio.ensure_future(workload(self._context, client, f"c{number}", Random(number)))

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.joining import all_joined
 from tests.system import ordinary_user, small_disks
 from tests.system.small_disks import mount, mountable, unmount
 from tests.system.workloads import lead, same_state, stale, until
@@ -56,7 +55,7 @@ def on_small_disk(tmp_path: Path) -> Iterator[Make]:
         made.append(cluster)
         for node in cluster.nodes:
             node.start(*extra)
-        asyncio.run(all_joined(cluster))
+        asyncio.run(cluster.ready())
         return cluster
 
     yield make

@@ -10,7 +10,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from tests.joining import all_joined
 
 import quorate
 from quorate.local_cluster import LocalCluster
@@ -75,7 +74,7 @@ def test_a_load_goes_on_when_the_leader_dies(tmp_path: Path) -> None:
 
     cluster.start()
     try:
-        asyncio.run(all_joined(cluster))
+        asyncio.run(cluster.ready())
         with quorate.Client(cluster.url, timeout=30) as client:
             database = client.database("shop")
             database.batch(["CREATE TABLE t(x)", "DROP TABLE t"])

@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from tests.joining import all_joined
 from tests.system.workloads import new_seats, until
 
 from quorate import AsyncClient, MapConsistency, OutcomeUnknown, Unavailable
@@ -122,7 +121,7 @@ def test_no_write_is_lost_while_five_nodes_die_are_replaced_and_drained(tmp_path
         return all(each is not None and each.leader for each in await cluster.statuses())
 
     async def body() -> None:
-        await all_joined(cluster)
+        await cluster.ready()
         store = ClusterStore([node.address for node in cluster.nodes], timeout=30)
         async with loaded(cluster) as (load, client):
             for node in cluster.nodes[:2]:

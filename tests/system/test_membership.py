@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.joining import all_joined
 from tests.system.workloads import command, load, new_seats, replace_members
 
 import quorate
@@ -115,7 +114,7 @@ def test_a_node_whose_log_was_compacted_away_comes_back(tmp_path: Path) -> None:
         node.start("--snapshot-entries", "50")
 
     async def body() -> None:
-        leader = await all_joined(cluster)
+        leader = await cluster.ready()
         away = next(node for node in cluster.nodes if node is not leader)
         away.kill()
         async with quorate.AsyncClient(cluster.url) as client:

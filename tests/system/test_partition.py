@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from tests.joining import all_joined
 from tests.system import ordinary_user
 from tests.system.namespaces import HUB, Network, cluster_in, inside, unavailable
 from tests.system.workloads import lead, same_state, until
@@ -54,7 +53,7 @@ def place(tmp_path: Path) -> Iterator[Place]:
     try:
         with inside(network.hub):
             cluster.start()
-            asyncio.run(all_joined(cluster))
+            asyncio.run(cluster.ready())
             yield Place(network, cluster)
     finally:
         for node in cluster.nodes:

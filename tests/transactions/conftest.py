@@ -9,7 +9,6 @@ from uuid import uuid4
 
 import pytest
 from sqlalchemy import create_engine
-from tests.joining import all_joined
 from tests.recipes.conftest import ENGINES
 from tests.shared_servers import SharedServers
 from tests.transactions.databases.servers import (
@@ -94,7 +93,7 @@ def own_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]
 def _running(cluster: LocalCluster) -> Iterator[LocalCluster]:
     cluster.start()
     try:
-        asyncio.run(all_joined(cluster))
+        asyncio.run(cluster.ready())
         yield cluster
     finally:
         for node in cluster.nodes:

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tests.joining import all_joined
 
 from quorate import Access, Client, Permission
 from quorate.local_cluster import LocalCluster
@@ -24,7 +23,7 @@ def ours(tmp_path: Path) -> Iterator[LocalCluster]:
     cluster = LocalCluster(tmp_path / "cluster", 3, 0, 0)
     cluster.start()
     try:
-        asyncio.run(all_joined(cluster))
+        asyncio.run(cluster.ready())
         with Client(cluster.url) as client:
             accounts = client.accounts
             accounts.add_user("root", "secret")

@@ -11,7 +11,6 @@ from typing import Any
 
 import grpc
 import pytest
-from tests.joining import all_joined
 
 from quorate.codecs.etcd.messages import MESSAGES
 from quorate.local_cluster import LocalCluster
@@ -48,7 +47,7 @@ def three(tmp_path: Path) -> Iterator[LocalCluster]:
     ],
 )
 def test_a_member_alone_reads_what_it_knows(three: LocalCluster, accounts: int) -> None:
-    leader = asyncio.run(all_joined(three))
+    leader = asyncio.run(three.ready())
     alone = next(node for node in three.nodes if node is not leader)
     ask = GrpcCaller(alone.etcd).ask
     ask("KV/Put", key=b"k", value=b"v")

@@ -22,7 +22,6 @@ from tests.gateways.kafka.clients import (
     running,
 )
 from tests.gateways.kafka.wire import Wire, batch
-from tests.joining import all_joined
 from tests.waiting import until
 
 import quorate
@@ -46,7 +45,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 def cluster(nodes: LocalCluster) -> LocalCluster:
     for node in nodes.nodes:
         start(node)
-    asyncio.run(all_joined(nodes))
+    asyncio.run(nodes.ready())
     return nodes
 
 
@@ -301,7 +300,7 @@ def test_another_node_coordinates_if_the_leader_has_no_gateway(tmp_path: Path) -
             node.gateways["kafka"] = ""
             node.start()
         serving.start("--kafka-advertise", "localhost:1")
-        if asyncio.run(all_joined(cluster)) is serving:
+        if asyncio.run(cluster.ready()) is serving:
             serving.kill()
             leader_of(cluster)
             serving.start("--kafka-advertise", "localhost:1")
@@ -326,7 +325,7 @@ def test_a_shard_without_a_majority_has_no_leader_and_holds_up_no_other(tmp_path
     cluster = LocalCluster(tmp_path, 5, 0, gateways={"kafka": 0})
     cluster.start()
     try:
-        asyncio.run(all_joined(cluster))
+        asyncio.run(cluster.ready())
         quorate_command("copies", "3", "--url", cluster.url).check_returncode()
         create(cluster, "t", 10)
         eventually(cluster, lambda wire: all(len(e.isr_nodes) == 3 for e in partitions(wire)))

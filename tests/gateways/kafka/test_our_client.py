@@ -11,7 +11,6 @@ from unittest import mock
 import pytest
 from tests.gateways.kafka.secured import secured
 from tests.gateways.kafka.wire import Wire, batch
-from tests.joining import all_joined
 from tests.transactions.test_topics import stall_after_writes
 from tests.transactions.working import all_ended, worker
 
@@ -177,7 +176,7 @@ def test_nothing_is_lost_or_doubled_while_brokers_are_killed(tmp_path: Path) -> 
     cluster = LocalCluster(tmp_path, 3, 0, gateways={"kafka": 0})
     cluster.start()
     try:
-        asyncio.run(all_joined(cluster))
+        asyncio.run(cluster.ready())
         hosts = ",".join(node.gateways["kafka"] for node in cluster.nodes)
         with Client("memory:", streams=f"kafka://{hosts}", timeout=120) as client:
             topic = client.topic("numbers", values=int, partitions=6)

@@ -10,8 +10,6 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from tests.joining import all_joined
-
 from quorate.local_cluster import LocalCluster, LocalNode
 
 
@@ -22,7 +20,7 @@ def cluster_in(directory: Path, nodes: int, *options: str) -> Iterator[LocalClus
         node.options = options
     cluster.start()
     try:
-        asyncio.run(all_joined(cluster))
+        asyncio.run(cluster.ready())
         yield cluster
     finally:
         cluster.stop()

@@ -11,7 +11,6 @@ import os
 from contextlib import contextmanager
 
 from tests.engines.kafka_servers import KafkaServers
-from tests.joining import all_joined
 
 from quorate.local_cluster import LocalCluster
 
@@ -32,7 +31,7 @@ class Nodes:
         self._cluster.nodes[server].kill()
 
     async def ready(self):
-        await all_joined(self._cluster)
+        await self._cluster.ready()
 
 
 class Brokers:
