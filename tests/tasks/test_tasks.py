@@ -514,6 +514,25 @@ async def test_a_rate_limit_holds_for_all_workers(world, rate: int, per: int) ->
     assert times[-1] - times[0] < 3.1 * per
 
 
+@pytest.mark.parametrize("step", [-3600, -10, 3600])
+@in_world
+async def test_a_rate_limit_neither_stalls_nor_lapses_when_the_stores_clock_is_set(
+    world, step: int
+) -> None:
+    await world.tasks.limit("default", rate=1)
+    for _ in range(3):  # so each learns of the new time at another moment
+        world.worker()
+        await asyncio.sleep(7)
+    handles = await asyncio.gather(*(world.tasks.start(notes) for _ in range(60)))
+    await asyncio.sleep(3)
+    wall = world.clock.wall
+    world.clock.wall = lambda: wall() + step * 10**9
+    await asyncio.gather(*(each.result() for each in handles))
+    pauses = sorted(later - at for at, later in pairwise(world.times))
+    assert pauses[1] >= 0.94  # one start may come early when the clock jumps ahead
+    assert sum(pauses) < 60 + 35
+
+
 @in_world
 async def test_a_paused_queue_starts_nothing(world) -> None:
     world.worker()

@@ -28,6 +28,7 @@ from quorate.recipes.standby import Standby
 from quorate.runtime.concurrency.stopping import stopping_after
 from quorate.runtime.concurrency.tasks import ended, ignore_error, resolve, wait_for_one
 from quorate.runtime.ports import Randomness
+from quorate.store.clock import REFRESH_MS
 from quorate.store.compare import mod_revision
 from quorate.store.optional import may_lose_writes
 from quorate.store.types import (
@@ -126,6 +127,8 @@ class Feed:
         """Among how many tasks it chooses. It grows when other workers are quicker."""
         self._rules_revision = -1
         self._admission: KeyValue | None = None
+        self._admitted_by = 0.0
+        """When this worker first read that key as it is now, in the event loop's time."""
         self._wanted = asyncio.Event()
         self._must_read: asyncio.Future[None] = self._loop.create_future()
 
@@ -236,9 +239,11 @@ class Feed:
 
     async def _read_with_rules(self) -> tuple[int, float]:
         page = await self._queue.page(self._keys.ready, 1 + self._claims)
-        (self.rules, self._rules_revision), self._admission = await asyncio.gather(
+        (self.rules, self._rules_revision), admission = await asyncio.gather(
             self._queue.rules(), self._store.get(self._keys.admission)
         )
+        if admission != self._admission:
+            self._admission, self._admitted_by = admission, self._loop.time()
         if self.member.is_held:
             return page.revision, HELD_SECONDS
         if not self.rules.restricts_starts:
@@ -256,7 +261,12 @@ class Feed:
             rules.concurrency and await self._queue.count(self._keys.running) >= rules.concurrency
         ):
             return math.inf
-        return max(self._next_start_ms() - await now_ms(self._store), 0) / 1000
+        if (seconds := (self._next_start_ms() - await now_ms(self._store)) / 1000) <= 0:
+            return 0.0
+        # The store's clock may have been set back by hours since the last start. Going on sooner
+        # would exceed the rate, since not all workers would have read the new time yet.
+        latest = self._admitted_by + 1 / rules.rate + REFRESH_MS / 1000
+        return max(min(seconds, latest - self._loop.time()), 0.0)
 
     def _next_start_ms(self) -> float:
         if self._admission is None or not self.rules.rate:
@@ -325,7 +335,7 @@ class Feed:
             turn = 0 if self._admission is None else self._admission.mod_revision
             when.append(mod_revision(keys.admission) == turn)
             allowed_ms = self._next_start_ms()
-            start_ms = allowed_ms if now - allowed_ms < RATE_SLACK_MS else now
+            start_ms = allowed_ms if abs(now - allowed_ms) < RATE_SLACK_MS else now
             then.append(Put(keys.admission, b"%.3f" % start_ms))
         if self.rules.concurrency == 1 and may_lose_writes(self._store) and member.line.key:
             # A worker whose claim was lost goes on for as long as it trusts its lease.
