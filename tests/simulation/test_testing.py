@@ -12,6 +12,7 @@ import pytest
 
 import quorate
 from quorate.simulation.plan import draw_plan
+from quorate.store.clock import store_time
 from quorate.testing import FaultKind, SimulationFailed, simulate
 
 pytestmark = pytest.mark.slow
@@ -139,6 +140,17 @@ def test_a_slow_service_runs_to_its_end_in_overtime() -> None:
     assert 19 < result.simulated_seconds < 25
     with pytest.raises(SimulationFailed, match="out of paper"):
         briefly(slow_and_wrong, overtime=1_000)
+
+
+def test_clocks_that_faults_have_set_back_are_corrected_in_overtime() -> None:
+    async def wait_for_the_clock(client: quorate.AsyncClient) -> None:
+        due_ms = (await store_time(client.store)).now_ms + 60_000
+        while (await store_time(client.store)).now_ms < due_ms:  # noqa: ASYNC110
+            await asyncio.sleep(1)
+
+    jumps = (FaultKind.WALL_JUMP,)
+    results = briefly(wait_for_the_clock, seeds=[4, 6, 8], seconds=20, overtime=90, faults=jumps)
+    assert all(each.faults for each in results)
 
 
 def test_even_the_shortest_run_starts_its_services() -> None:

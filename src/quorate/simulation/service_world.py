@@ -80,6 +80,7 @@ class ServiceWorld(World):
 
     def _check_recovery(self) -> None:
         if not self._have_returned():
+            self.nemesis.correct_clocks()
             self._run_until(self._deadline, self._have_returned)
         if self.history.violations:
             return
