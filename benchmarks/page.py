@@ -98,8 +98,13 @@ def save(results: Results) -> None:
 def page(results: Results) -> str:
     """Return the page with all figures."""
     setups = list(dict.fromkeys(map(_setup, results.values())))
-    sections = [_sections(run, setups.index(_setup(run)) + 1) for run in results.values()]
-    intro = "\n".join(f"- Setup {number}: {each}." for number, each in enumerate(setups, 1))
+    if len(setups) == 1:
+        intro, marks = f"All tables are from {setups[0]}.", {setups[0]: ""}
+    else:
+        lines = (f"- Setup {number}: {each}." for number, each in enumerate(setups, 1))
+        intro = "\n".join(["Each table names its setup:", "", *lines])
+        marks = {each: f" (setup {number})" for number, each in enumerate(setups, 1)}
+    sections = [_sections(run, marks[_setup(run)]) for run in results.values()]
     return TEMPLATE.read_text(encoding="utf-8").replace("{tables}", "\n\n".join([intro, *sections]))
 
 
@@ -140,9 +145,9 @@ def _setup(run: Run) -> str:
     return f"{run.machine}, with {build} of commit {run.commit}"
 
 
-def _sections(run: Run, setup: int) -> str:
+def _sections(run: Run, setup: str) -> str:
     which = "Measured" if len(run.tables) == 1 else f"These {len(run.tables)} tables were measured"
-    how = f"{which} by `{run.command}` (setup {setup})."
+    how = f"{which} by `{run.command}`{setup}."
     if run.stolen > STOLEN_MAX:
         how += (
             f" These figures are **inconclusive**: other virtual machines took {run.stolen:.0f} % "
