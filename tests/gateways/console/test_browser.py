@@ -90,11 +90,12 @@ def test_a_key_is_edited_and_a_change_from_elsewhere_is_seen(dev: Dev, page: Pag
         value.fill("9")
         page.get_by_role("button", name="Save").click()
         expect(page.get_by_role("button", name="Discard")).to_be_hidden()
+        assert value.input_value() == "9"
         assert value_of(client, "stock/apples") == b"9"
         client.kv.put("stock/apples", "8")
         client.kv.put("stock/pears", "5")
-        expect(value).to_have_value("8", timeout=1000)
-        expect(page.get_by_role("row", name="stock/pears")).to_be_visible(timeout=1000)
+        expect(value).to_have_value("8")
+        expect(page.get_by_role("row", name="stock/pears")).to_be_visible()
 
 
 def test_an_edit_never_replaces_a_newer_value(dev: Dev, page: Page) -> None:

@@ -125,6 +125,7 @@ function Key({ id, prefix, changed, onClose, onWritten }) {
     if (!done.written) {
       throw new Error(id ? "Somebody has changed this key in the meantime. Check its new value first." : "This key already exists.");
     }
+    await found.load(); // otherwise the field shows the old value until the node reports the write
     setEdited(null);
     onWritten(key);
   };
