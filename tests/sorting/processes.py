@@ -18,12 +18,18 @@ def descendants(root: int) -> list[int]:
 
 def workers_of(parent: int) -> list[int]:
     """Return the sort workers that a process has started itself, not those of its nodes."""
-    found = []
-    for process in psutil.Process(parent).children():
-        with suppress(psutil.Error):
-            if "quorate.sorting.workers.worker" in " ".join(process.cmdline()):
-                found.append(process.pid)
-    return found
+    return [each.pid for each in psutil.Process(parent).children() if is_worker(each.pid)]
+
+
+def workers_below(node: int) -> list[int]:
+    """Return a node's sort workers. It starts a process for each sort, which starts them."""
+    return list(filter(is_worker, descendants(node)))
+
+
+def is_worker(process: int) -> bool:
+    with suppress(psutil.Error):
+        return "quorate.sorting.workers.worker" in " ".join(psutil.Process(process).cmdline())
+    return False
 
 
 def resident(process: int) -> int:

@@ -37,7 +37,7 @@ from quorate.sorting.workers.tasks import SortRun
 
 from . import engine_cases
 from .inline import left_beside
-from .processes import workers_of
+from .processes import workers_below
 
 pytestmark = pytest.mark.system
 MIB = 1 << 20
@@ -217,7 +217,7 @@ def test_worker_processes_on_nodes_are_replaced_when_they_die(
 
     def told(phase: str, _done: int, _total: int) -> None:
         if phase == "buckets" and not killed:
-            killed.extend(each for node in cluster.nodes for each in workers_of(node.pid))
+            killed.extend(each for node in cluster.nodes for each in workers_below(node.pid))
             for process in killed:
                 os.kill(process, signal.SIGKILL)
 
