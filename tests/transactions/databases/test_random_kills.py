@@ -84,6 +84,7 @@ async def end_all(url: str, engines: list[Engine]) -> None:
 
 
 def money(engine: Engine) -> int:
+    engine.dispose()  # its pool may hold a connection to a server that was killed since
     with engine.connect() as connection:
         found = int(connection.execute(text("SELECT sum(money) FROM purse")).scalar_one())
     engine.dispose()
