@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import quorate
+from quorate.simulation.nemesis import Nemesis
 from quorate.simulation.plan import draw_plan
 from quorate.store.clock import store_time
 from quorate.testing import FaultKind, SimulationFailed, simulate
@@ -142,15 +143,21 @@ def test_a_slow_service_runs_to_its_end_in_overtime() -> None:
         briefly(slow_and_wrong, overtime=1_000)
 
 
-def test_clocks_that_faults_have_set_back_are_corrected_in_overtime() -> None:
+def test_clocks_that_faults_have_set_back_are_corrected_in_overtime(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def wait_for_the_clock(client: quorate.AsyncClient) -> None:
         due_ms = (await store_time(client.store)).now_ms + 60_000
-        while (await store_time(client.store)).now_ms < due_ms:  # noqa: ASYNC110
+        while (await store_time(client.store)).now_ms < due_ms:  # noqa: ASYNC110  virtual time
             await asyncio.sleep(1)
 
     jumps = (FaultKind.WALL_JUMP,)
-    results = briefly(wait_for_the_clock, seeds=[4, 6, 8], seconds=20, overtime=90, faults=jumps)
-    assert all(each.faults for each in results)
+    run = partial(briefly, seeds=[4, 6, 8], seconds=20, overtime=90, faults=jumps)
+    run(wait_for_the_clock)
+    # These seeds do set the clocks back: without the correction, the service waits for too long.
+    monkeypatch.setattr(Nemesis, "correct_clocks", lambda _: None)
+    with pytest.raises(SimulationFailed, match=r"wait_for_the_clock .* did not"):
+        run(wait_for_the_clock)
 
 
 def test_even_the_shortest_run_starts_its_services() -> None:
