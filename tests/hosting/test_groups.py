@@ -63,6 +63,29 @@ def test_a_write_to_the_store_plans_no_idle_database(monkeypatch: pytest.MonkeyP
     Cluster().run(test)
 
 
+@pytest.mark.parametrize(("nodes", "setting", "copies"), [(3, 1, 1), (5, 0, 5)])
+def test_a_database_created_right_after_the_first_election_has_the_clusters_number_of_copies(
+    monkeypatch: pytest.MonkeyPatch, nodes: int, setting: int, copies: int
+) -> None:
+    monkeypatch.setattr(Plan, "step", lambda _, place, *__: place)  # no later move corrects it
+
+    async def create(node: SimulatedNode) -> None:
+        node.node.service(Databases).all.create("shop")
+
+    async def test(cluster: Cluster) -> None:
+        def leaders() -> list[SimulatedNode]:
+            return [e for e in cluster.nodes if e.serving and e.node._parts.host.store.leads]
+
+        while not leaders():  # noqa: ASYNC110  virtual time
+            await asyncio.sleep(0.0001)
+        (leader,) = leaders()
+        assert not leader.node._parts.host.replication.is_set, "the setting is not committed yet"
+        await cluster.run_on(leader, create(leader))
+        assert len(leader.node.service(Databases).all.places["shop"].founders) == copies
+
+    Cluster(nodes, copies=setting).run(test)
+
+
 def test_the_files_of_a_deleted_database_go_also_from_a_node_that_was_away() -> None:
     async def test(cluster: Cluster) -> None:
         async with cluster.client() as client:

@@ -47,6 +47,8 @@ class Replication:
         self._initial = initial
         self._version = 0
         self._setting: Setting | None = None
+        self._first: Setting | None = None
+        """What this node has proposed for a new cluster, until that is committed or lost."""
         self._proposing = False
         replay.follow(REGISTER)
 
@@ -54,7 +56,9 @@ class Replication:
     def copies(self) -> int:
         """How many copies data should have, if there are so many nodes."""
         self._refresh()
-        return COPIES if self._setting is None else self._setting.copies
+        # A new cluster's leader may place data before its first setting is committed.
+        setting = self._setting or self._first
+        return COPIES if setting is None else setting.copies
 
     @property
     def is_set(self) -> bool:
@@ -72,7 +76,8 @@ class Replication:
         by_size = LARGE_COPIES if len(voters) >= LARGE_COPIES else COPIES
         if self._setting is None:
             if self._is_new():
-                self._propose(Setting(self._initial or by_size, not self._initial))
+                self._first = Setting(self._initial or by_size, not self._initial)
+                self._propose(self._first)
         elif self._setting.is_automatic and self._setting.copies < by_size:  # noqa: SIM102  the rare case is the expensive one
             if self._store.is_current_leader and not self._peers.older(
                 voters, HOSTING, MANAGED_VERSION
@@ -127,7 +132,7 @@ class Replication:
         self, setting: Setting, answer: Callable[[Refusal | None], None] = lambda _: None
     ) -> None:
         def done(outcome: object) -> None:
-            self._proposing = False
+            self._proposing, self._first = False, None
             self._refresh()
             failed = isinstance(outcome, ProposalFailed) or self._setting != setting
             answer(
