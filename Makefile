@@ -211,7 +211,7 @@ soak: $(VENV)/.tested
 # What a release is: the modules that cost most are machine code. The stamp has the time at which
 # the build began, so that a file that is changed meanwhile causes another build.
 COMPILED := .venv-compiled
-$(COMPILED)/.installed: $(VENV)/.tested pyproject.toml $(shell find src -name '*.py')
+$(COMPILED)/.installed: $(VENV)/.tested pyproject.toml $(shell find src -type f ! -name '*.pyc')
 	rm -rf $(COMPILED) dist
 	$(PYTHON) -m venv --without-pip $(COMPILED)
 	touch $@.begun
