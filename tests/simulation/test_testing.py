@@ -102,7 +102,7 @@ async def oversleeps(_: quorate.AsyncClient) -> None:
 
 
 async def polls(client: quorate.AsyncClient) -> None:
-    while not await client.kv.get("never"):  # noqa: ASYNC110
+    while not await client.kv.get("never"):  # noqa: ASYNC110  it is meant to poll for ever
         await asyncio.sleep(1)
 
 
@@ -154,7 +154,7 @@ def test_clocks_that_faults_have_set_back_are_corrected_in_overtime(
     jumps = (FaultKind.WALL_JUMP,)
     run = partial(briefly, seeds=[4, 6, 8], seconds=20, overtime=90, faults=jumps)
     run(wait_for_the_clock)
-    # These seeds do set the clocks back: without the correction, the service waits for too long.
+    # Some seed does set the clocks back: without the correction, the service waits for too long.
     monkeypatch.setattr(Nemesis, "correct_clocks", lambda _: None)
     with pytest.raises(SimulationFailed, match=r"wait_for_the_clock .* did not"):
         run(wait_for_the_clock)
