@@ -38,6 +38,7 @@ from quorate.platforms.syncs import needs_full_sync
 from quorate.runtime.disk import presence
 from quorate.runtime.disk.disk_errors import disk_errors, lacks_resources
 from quorate.runtime.disk.private_files import DIRECTORY_MODE, FILE_MODE
+from quorate.runtime.interpreter.free_memory import MAPPED_FILES
 from quorate.runtime.ports import EVERYTHING, Gap, Table
 from quorate.runtime.real.files import RealFile, RealFiles
 
@@ -106,7 +107,11 @@ class LmdbTable(Table):
         self._map_bytes = map_bytes
         # LMDB may not move its map while anybody reads there.
         self._map_in_use = Lock()
+        # Nor while the thread that writes uses it. Whoever needs both locks takes this one first.
+        self._writing = Lock()
         self._mapped_bytes = 0
+        self._was_read = False
+        """Whether pages were read since they were last released. Each write reads some."""
         self._opened: Any = None
         self._large: set[tuple[int, bytes]] = set()
         """The large neighbours that were intact, each with the version of the table."""
@@ -134,6 +139,7 @@ class LmdbTable(Table):
             raise
         self._crashes += 1
         self._count_run(self._state.writes, self._crashes)  # a new table has its directory now
+        MAPPED_FILES.add(self)
 
     def _open(self) -> None:
         try:
@@ -173,6 +179,7 @@ class LmdbTable(Table):
         """Call `read` with a transaction and the arguments."""
         try:
             with self._map_in_use, self._environment.begin() as transaction:
+                self._was_read = True
                 return read(transaction, *arguments)
         except TableDamaged as error:
             message = str(error)
@@ -243,7 +250,8 @@ class LmdbTable(Table):
 
         Raises DiskFull, TableDamaged and StorageFailed.
         """
-        self._commit(changes, self._state.gaps)
+        with self._writing:
+            self._commit(changes, self._state.gaps)
 
     def _commit(self, changes: Sequence[tuple[bytes, bytes | None]], gaps: Sequence[Gap]) -> None:
         before = self._current_state(self._state.writes)
@@ -280,6 +288,14 @@ class LmdbTable(Table):
             self._mapped_bytes = 0
             with self._map_in_use:
                 self._environment.set_mapsize(self._map_bytes)
+
+    def release_pages(self) -> None:
+        """Map the file anew if it was read, after a write that is under way. Any thread may."""
+        # A failed replacement of the file leaves LMDB closed.
+        with self._writing, self._map_in_use, suppress(lmdb.Error):
+            if self._was_read and not self._fault:
+                self._was_read = False
+                self._opened.set_mapsize(self._map_bytes)
 
     @staticmethod
     def _write(
@@ -358,7 +374,8 @@ class LmdbTable(Table):
     @property
     def is_new(self) -> bool:
         """Whether nothing was ever written to the file, which may have been empty or missing."""
-        return not self._fault and not self._opened.info()["last_txnid"]
+        with self._map_in_use:
+            return not self._fault and not self._opened.info()["last_txnid"]
 
     @property
     def gaps(self) -> Sequence[Gap]:
@@ -367,14 +384,15 @@ class LmdbTable(Table):
 
     def close_gaps(self) -> None:
         """Note that the lost entries were written again. Raises as `write`."""
-        self._commit((), ())
+        with self._writing:
+            self._commit((), ())
 
     def salvage(self) -> None:
         """Replace the file by a copy of its intact entries. Raises DiskFull and StorageFailed."""
         files, salvaged = RealFiles(), f"{self._path}/{_SALVAGED}"
         # If the last attempt never ended, reading the file may be what crashed the process.
         is_readable = not files.exists(salvaged)
-        with disk_errors(self._path):
+        with self._writing, disk_errors(self._path):
             try:
                 files.remove_tree(salvaged)
                 state = self._copy_intact(salvaged, is_readable=is_readable)
@@ -477,7 +495,7 @@ class LmdbTable(Table):
     def shrink(self) -> None:
         """Replace the file by a copy without free pages. Raises DiskFull and StorageFailed."""
         files, smaller = RealFiles(), f"{self._path}/{_SMALLER}"
-        with disk_errors(self._path):
+        with self._writing, disk_errors(self._path):
             try:
                 with closing(files.create(smaller)) as copy:
                     assert isinstance(copy, RealFile)
@@ -504,7 +522,8 @@ class LmdbTable(Table):
     def close(self) -> None:
         """Close the files."""
         self._count_run(self._state.writes, self._crashes if self._fault else 0)
-        self._close_files()
+        with self._writing:
+            self._close_files()
 
     def _close_files(self) -> None:
         self._writes = False
