@@ -26,6 +26,7 @@ FILES = ("documents.py", "contracts.py", "clients.py", "commands.py", "refusals.
 SOURCE = Path(__file__).parents[2] / "src"
 PYTHON = Path("/usr/local/lib/windows-python/python.exe")
 WHEELS = Path(sys.prefix, "windows")
+WORKAROUND = Path(__file__).with_name("wine")
 WITHOUT = (
     *("mscoree", "mshtml", "winemenubuilder.exe", "winedbg.exe", "winebus.sys", "wineusb.sys"),
     "wbemprox",  # Wine 8's WMI crashes when `platform` asks it
@@ -44,7 +45,7 @@ def wine(prefix: Path) -> Iterator[dict[str, str]]:
         "WINEPREFIX": str(prefix),
         "WINEDEBUG": "-all",
         "WINEDLLOVERRIDES": f"{','.join(WITHOUT)}=",
-        "PYTHONPATH": f"Z:{SOURCE};Z:{WHEELS}",
+        "PYTHONPATH": f"Z:{SOURCE};Z:{WHEELS};Z:{WORKAROUND}",
         "DISPLAY": "",
         # Else libpq looks for a file with passwords, and complains about a call that Wine 8 lacks.
         "PGPASSWORD": "unused",

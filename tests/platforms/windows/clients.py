@@ -8,6 +8,7 @@ import signal
 import socket
 import sqlite3
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -243,6 +244,18 @@ def test_our_loop_watches_more_sockets_than_select_takes() -> None:
     with ExitStack() as stack:
         opened = (socket.socket(type=socket.SOCK_DGRAM) for _ in range(loops.SELECT_MAX + 1))
         loops.run(main(list(map(stack.enter_context, opened))))
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, loops.new_event_loop], ids=range(2))
+def test_no_wake_up_is_lost_when_threads_call_a_loop_at_once(new_loop) -> None:
+    """Under Wine 8 this needs `../wine/sitecustomize.py`. Without it, other tests hang at times."""
+    with closing(new_loop()) as loop:
+        with ThreadPoolExecutor(4) as threads:
+            calls = list(threads.map(loop.call_soon_threadsafe, [int] * 1000))
+        loop._csock.shutdown(socket.SHUT_WR)
+        loop._ssock.settimeout(60)
+        wake_ups = b"".join(iter(lambda: loop._ssock.recv(4096), b""))
+        assert len(wake_ups) == len(calls)
 
 
 def test_the_plugin_for_pytest(tmp_path: Path, monkeypatch) -> None:

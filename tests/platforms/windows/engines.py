@@ -18,6 +18,8 @@ URLS = {
 }
 BINARY = bytes(range(256)) + b"\r\n\x1a\n"
 """Text mode would change its line ends, and stop at Ctrl-Z."""
+CHILD_SECONDS = 240
+"""Less than pytest's timeout, which would leave a hanging child with the pipe of the report."""
 
 
 def on(*names: str) -> pytest.MarkDecorator:
@@ -43,4 +45,5 @@ def python(*arguments, url: str = "memory:", given: bytes = b"") -> subprocess.C
         input=given,
         capture_output=True,
         check=False,
+        timeout=CHILD_SECONDS,
     )
