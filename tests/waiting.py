@@ -11,9 +11,9 @@ import psutil
 PATIENCE_SECONDS: Final = 60.0
 
 
-def until(condition: Callable[[], object]) -> None:
-    """Return once the condition holds; fail if that takes more than a minute."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+def until(condition: Callable[[], object], seconds: float = PATIENCE_SECONDS) -> None:
+    """Return once the condition holds; fail if that takes more than so many seconds."""
+    deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, "it did not happen"
         time.sleep(0.05)

@@ -63,6 +63,7 @@ class Hdfs(Server):
 
     account = Minio.account
     jars = Path("/usr/local/lib/hadoop")
+    start_seconds = 240.0  # Java needs 20 seconds on an idle machine, and 80 beside other tests
 
     def __init__(self, data_nodes: int = 1) -> None:
         self._data_nodes = data_nodes

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import ClassVar, Final
 
 from tests.sorting.processes import descendants
-from tests.waiting import has_ended, until
+from tests.waiting import PATIENCE_SECONDS, has_ended, until
 
 from quorate.local_cluster import free_ports
 
@@ -43,6 +43,7 @@ class Server(ABC):
     """The user of this machine that runs it, and the database's own first user."""
     end_signal: ClassVar = signal.SIGKILL
     """Ends it at once, and leaves nothing outside of its directory."""
+    start_seconds: ClassVar = PATIENCE_SECONDS
 
     def __init__(self) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix=f"{self.account}-"))
@@ -56,7 +57,7 @@ class Server(ABC):
     def start(self, *options: str) -> None:
         """Start it, and wait until it takes connections."""
         with (self.directory / "log").open("ab") as log:
-            self.process = subprocess.Popen(
+            self.process = process = subprocess.Popen(
                 [*self._command(), *options],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -67,8 +68,8 @@ class Server(ABC):
                 cwd=self.directory,
                 start_new_session=True,
             )
-        until(lambda: self._is_ready() or self.process is None or self.process.poll() is not None)
-        assert self.process.poll() is None, (self.directory / "log").read_text()[-2000:]
+        until(lambda: self._is_ready() or process.poll() is not None, self.start_seconds)
+        assert process.poll() is None, (self.directory / "log").read_text()[-2000:]
 
     def kill(self) -> None:
         """End it as a power cut would."""
