@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import signal
 import subprocess
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, suppress
@@ -17,7 +18,7 @@ from tests.system.workloads import until
 
 from quorate import AsyncClient, QuorateError
 from quorate.errors import DiskFull
-from quorate.local_cluster import LocalCluster
+from quorate.local_cluster import LocalCluster, LocalNode
 from quorate.node.disk.reserve import RESERVE
 from quorate.runtime.real.lmdb_table import LmdbTable
 
@@ -89,6 +90,16 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LocalClu
             small_disks.unmount(node.directory)
 
 
+def fill_all_but_the_reserve(node: LocalNode) -> None:
+    """Fill a node's disk while it is stopped. Else it may release its reserve to the filler."""
+    os.kill(node.pid, signal.SIGSTOP)
+    try:
+        os.waitpid(node.pid, os.WUNTRACED)
+        small_disks.fill(node.directory)
+    finally:
+        os.kill(node.pid, signal.SIGCONT)
+
+
 async def are_healthy(cluster: LocalCluster, *, healthy: bool) -> bool:
     statuses = [await node.status() for node in cluster.nodes]
     return all(each is not None and each.healthy == healthy for each in statuses)
@@ -124,7 +135,7 @@ def test_data_is_deleted_after_a_restart_on_full_disks(cluster: LocalCluster, na
                 pytest.fail("the disks did not get full")
             if name == "files":  # they leave space for the log, which others take here
                 for node in cluster.nodes:
-                    small_disks.fill(node.directory)
+                    fill_all_but_the_reserve(node)
                 await until(lambda: are_healthy(cluster, healthy=False))
         for node in cluster.nodes:
             node.kill()
