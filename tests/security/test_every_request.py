@@ -53,6 +53,28 @@ def connected(node: GuardedNode, port: str, who: Who) -> Iterator[dict[str, Port
         yield {e: stack.enter_context(closing(PORTS[port](node, who))) for e in PORTS[port].kinds}
 
 
+@contextmanager
+def without_sweeps(node: GuardedNode) -> Iterator[None]:
+    """Keep the node from closing the connections of ended logins, as it does every second.
+
+    A request that is cut off by that has no verdict: etcd's gateway answers it with a timeout.
+    """
+    logins = node.node.logins
+
+    async def stop() -> None:
+        logins.close()
+
+    async def resume() -> None:
+        logins.close()
+        logins._sweep()
+
+    node.run(stop())
+    try:
+        yield
+    finally:
+        node.run(resume())
+
+
 def check(port: str, connections: dict[str, Port], allowed: dict[str, set[str]]) -> None:
     answers = {kind: connection.ask(kind) for kind, connection in connections.items()}
     if port == "listen" and allowed[LOGIN] != {SERVED}:  # only members may, with any login or none
@@ -102,7 +124,8 @@ def test_once_the_user_is_deleted(node: GuardedNode, port: str, by: str) -> None
     who = node.new_user(by, EVERYTHING)
     with connected(node, port, who) as connections:
         node.root.accounts.delete_user(who.user)
-        check(port, connections, after_the_end(port, by))
+        with without_sweeps(node):
+            check(port, connections, after_the_end(port, by))
 
 
 @pytest.mark.parametrize(
@@ -114,7 +137,8 @@ def test_once_the_credential_has_ended(node: GuardedNode, port: str, ending: str
     who = node.new_user(by, EVERYTHING)
     with connected(node, port, who) as connections:
         end(node, who)
-        check(port, connections, after_the_end(port, by))
+        with without_sweeps(node):
+            check(port, connections, after_the_end(port, by))
 
 
 @pytest.mark.parametrize("port", PORTS)
