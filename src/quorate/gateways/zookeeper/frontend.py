@@ -276,11 +276,20 @@ class Frontend(ReplicaListener):
             connection.abort()
 
     def renewed(self, number: int, index: int, refused: Sequence[int]) -> None:
-        """Let connections answer again. A copy that lags must catch up first."""
+        """Let connections answer again. Except in a large entry, the copy must catch up first."""
+        renewal, replica = self._renewals.pop(number, None), self.service.replica
+        if renewal is None:
+            return
+        sent_at, connections = renewal
+        if replica is not None and replica.log.is_applying_in_steps:
+            # A healthy copy can finish a large entry many seconds after the leader.
+            ended = set(refused)
+            for connection in connections:
+                if connection.token not in ended:
+                    connection.renewed(sent_at)
         # Also before a refusal counts: the session may have ended by a close that awaits its reply.
-        if renewal := self._renewals.pop(number, None):
-            self._behind.append((index, *renewal, refused))
-            self._extend_leases()
+        self._behind.append((index, sent_at, connections, refused))
+        self._extend_leases()
 
     def _extend_leases(self) -> None:
         replica = self.service.replica if self._behind else None

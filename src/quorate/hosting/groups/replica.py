@@ -185,6 +185,11 @@ class GroupLog:
         return self._group.applied_term
 
     @property
+    def is_applying_in_steps(self) -> bool:
+        """Whether this node is between the steps of a large entry."""
+        return self._group.is_applying_in_steps
+
+    @property
     def leader(self) -> int:
         """The node that leads, or 0."""
         return self._group.raft.leader

@@ -188,6 +188,11 @@ class RaftGroup:
         return raft.ready and self.applied_index >= raft.core.term_start
 
     @property
+    def is_applying_in_steps(self) -> bool:
+        """Whether it is between the steps of a large entry."""
+        return self._steps is not None
+
+    @property
     def waiting_proposals(self) -> int:
         """How many proposals wait for their place in the log."""
         return len(self._gathered)
