@@ -52,6 +52,9 @@ def test_steps_change_no_result_and_show_only_whole_transactions(
         assert seen.setdefault(tree.zxid, now) == now
     assert count > 10
     assert stepped.machine.apply(entry) == expected
+    assert stepped.machine.leftovers
+    steps.at_once(steps.emptied(stepped.machine.leftovers))
+    assert not any(stepped.machine.leftovers)
     assert stepped.machine.capture() == whole.machine.capture()
     assert (stepped.events, stepped.results) == (whole.events, whole.results)
     for index in ("children", "ephemerals", "perishable", "size_bytes"):

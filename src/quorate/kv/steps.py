@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Iterator
 from heapq import merge
 from itertools import islice
-from typing import TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 Item = TypeVar("Item")
 Steps: TypeAlias = Generator[None, None, Item]
@@ -46,6 +46,16 @@ def in_order[Name: (str, bytes)](names: Iterable[Name]) -> Steps[list[Name]]:
         runs.append(sorted(some))
         yield
     return (yield from listed(merge(*runs)))
+
+
+def emptied(containers: Iterable[list[Any] | dict[Any, Any]]) -> Steps[None]:
+    """Empty lists and dicts. To free a million items at once takes as long as twenty steps."""
+    for container in containers:
+        remove = container.pop if isinstance(container, list) else container.popitem
+        while container:
+            for _ in range(min(len(container), STEP_ITEMS)):
+                remove()
+            yield
 
 
 def at_once[Item](steps: Steps[Item]) -> Item:

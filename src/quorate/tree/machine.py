@@ -33,10 +33,11 @@ from quorate.tree.commands import (
     Multi,
     Write,
 )
-from quorate.tree.data_tree import DataTree, Result
+from quorate.tree.data_tree import DataTree, Event, Result
 from quorate.tree.listener import Listener
 from quorate.tree.requests import DeleteZnode, PublishZnodes, PutZnode, StageZnodes
 from quorate.tree.state import Load, Session, TreeState
+from quorate.tree.znodes import Znode
 
 Outcome: TypeAlias = int | Refusal
 """Of an `Administer`: how many znodes it has changed."""
@@ -55,6 +56,8 @@ class TreeMachine:
         self.sessions = state.sessions
         """By id, which is the zxid that opened it."""
         self.listener = Listener()
+        self.leftovers: list[list[Event] | dict[str, Znode]] = []
+        """What large entries have left behind. The owner takes it, and frees it in steps."""
         self._load = state.load
         self._before_steps: TreeState | None = None
         self._outcomes_of_steps: list[Outcome] | None = None
@@ -69,7 +72,9 @@ class TreeMachine:
 
     def apply(self, entry: Entry) -> list[Outcome]:
         """Apply a committed entry. Return the outcome of each `Administer`."""
-        outcomes = self._outcomes_of_steps
+        outcomes, before = self._outcomes_of_steps, self._before_steps
+        if before is not None:
+            self.leftovers += before.znodes, before.load.znodes
         self._before_steps = self._outcomes_of_steps = None
         if outcomes is None:
             outcomes = []
@@ -258,7 +263,11 @@ class TreeMachine:
         events = self.tree.events
         if events:
             self.listener.changed(events, self.tree.zxid)
-            events.clear()
+            if self._before_steps is None:
+                events.clear()
+            else:
+                self.leftovers.append(events)
+                self.tree.events = []
 
 
 def _lost_load() -> CommandRefusedError:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from quorate.errors import SnapshotDamaged, StorageError
 from quorate.hosting.groups.replica import Base, GroupLog
 from quorate.hosting.host import Host
 from quorate.hosting.scrub import paced
+from quorate.kv.steps import emptied
 from quorate.runtime.disk.disk_errors import OutOfResources
 from quorate.tree.commands import decode_entry
 from quorate.tree.listener import Listener
@@ -126,6 +128,9 @@ class TreeReplica:
             listener = self.machine.listener = self._listener()
             self._outcomes = self.machine.apply(decode_entry(entry))
             listener.applied()
+            if leftovers := self.machine.leftovers:
+                self.machine.leftovers = []
+                _in_turns(emptied(leftovers))
 
     def update(self) -> None:
         """Begin or end to lead."""
@@ -176,3 +181,9 @@ class TreeReplica:
         leader, self.leader = self.leader, None
         if leader is not None:
             leader.close()
+
+
+def _in_turns(steps: Iterator[None]) -> None:
+    """Do one step in each turn of the event loop."""
+    if next(steps, "done") is None:
+        asyncio.get_running_loop().call_soon(_in_turns, steps)
