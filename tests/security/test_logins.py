@@ -13,7 +13,7 @@ from tests.security.ports import Etcd, Kafka, Libsql, Native
 from tests.waiting import PATIENCE_SECONDS, until
 
 import quorate
-from quorate import Credentials, InvalidRequest, PermissionDenied, Unauthenticated
+from quorate import Credentials, InvalidRequest, OutcomeUnknown, PermissionDenied, Unauthenticated
 from quorate.codecs.kafka.error_codes import ErrorCode
 from quorate.engines.cluster import login
 from quorate.gateways.s3.access_keys import delete_key
@@ -50,6 +50,29 @@ def test_an_expired_token_ends_watches_transactions_and_locks(node: GuardedNode)
     with node.root.lock("held"), node.root.database(SECRET).transaction() as mine:
         assert not list(mine.execute(f"SELECT * FROM {SECRET}"))
     assert node.audit.having(event="login ended", user=who.user, port="listen")
+
+
+def test_calls_in_flight_say_that_their_login_has_ended(node: GuardedNode, monkeypatch) -> None:
+    who, group = node.new_user("token", EVERYTHING), node.node._store.group
+
+    async def main() -> None:
+        async with async_client(node, who.credentials) as client:
+            await client.kv.put("a", "b")
+            with monkeypatch.context() as patch:
+                patch.setattr(group, "_schedule_flush", lambda: None)
+                calls = client.kv.get("a"), client.kv.put("a", "c")
+                read, write = map(asyncio.ensure_future, calls)
+                await asyncio.to_thread(until, lambda: group._gathered and group._gathered_reads)
+                node.seconds_ahead += 7200
+                await asyncio.to_thread(until, lambda: not client.store._link.connected)
+            node._loop.call_soon_threadsafe(group._schedule_flush)
+            with pytest.raises(Unauthenticated, match="expired"):
+                await read
+            with pytest.raises(OutcomeUnknown, match="expired"):
+                await write
+
+    asyncio.run(main())
+    until(lambda: node.root.kv.get("a").value == b"c")
 
 
 def test_a_providers_token_is_not_exchanged_for_one_that_outlasts_it(node: GuardedNode) -> None:

@@ -68,13 +68,15 @@ MOVE_CODES: Final = frozenset((RefusalCode.NOT_LEADER, RefusalCode.UNAVAILABLE))
 class Pending:
     """A request that waits for its answer. `payload(id)` encodes it; `sent` counts the tries.
 
-    `resend` tells if it may be sent again after a reconnect.
+    `resend` tells if it may be sent again after a reconnect. `is_write` tells if it may change
+    something, so that a try without an answer leaves its outcome unknown.
     """
 
     __slots__ = (
         "deadline",
         "fail",
         "id",
+        "is_write",
         "last_backlog",
         "logins",
         "payload",
@@ -89,11 +91,14 @@ class Pending:
         succeed: Callable[[Pending, Response], None],
         fail: Callable[[Pending, Failed | None], None],
         deadline: int,
+        *,
+        is_write: bool = False,
     ) -> None:
         self.payload = payload
         self.succeed = succeed
         self.fail = fail
         self.deadline = deadline
+        self.is_write = is_write
         self.resend = True
         self.sent = 0
         self.logins = 0
@@ -144,7 +149,8 @@ class LeaderLink:
         """The node that was left for its silence. It is tried last."""
         self._expire_at = NEVER
         self._closed = False
-        self._refused: HandshakeRefused | None = None
+        self._refused: QuorateError | None = None
+        """Why a node has turned this client away."""
         self._troubles: dict[str, str] = {}
         """Why each address could not be reached the last time."""
         self.state: ServerConnection = ServerConnection(", ".join(self._seeds))
@@ -417,12 +423,13 @@ class LeaderLink:
     def _fail_waiting(self, error: QuorateError) -> None:
         """Fail the waiting requests: no other node would accept the login either."""
         waiting, self._pending = self._pending, {}
+        self._refused = error
         for pending in waiting.values():
-            # A request that was sent before may have been carried out, under an earlier login.
-            # A watch has no deadline, and would wait for ever.
-            is_unknown = pending.sent and pending.deadline != NEVER
+            # A write that was sent before may have been carried out, under an earlier login.
+            is_unknown = pending.sent and pending.is_write
             failed = None if is_unknown else Failed(pending.id, refusal_of(error))
             pending.fail(pending, failed)
+        self._refused = None
 
     async def _await_answer(
         self, connection: Connection, request: int, seconds: float

@@ -602,7 +602,10 @@ class ClusterStore:
                 future.set_exception(Unavailable(self._link.explain()))
 
         deadline = self._clock.monotonic() + self._timeout
-        return Pending(lambda number: encode(request(number)), succeed, fail, deadline), future
+        pending = Pending(
+            lambda number: encode(request(number)), succeed, fail, deadline, is_write=answer is Done
+        )
+        return pending, future
 
     async def _submit[Answer](self, asking: tuple[Pending, asyncio.Future[Answer]]) -> Answer:
         self._link.submit(asking[0])

@@ -150,6 +150,7 @@ class Writer:
             partial(self._succeed, envelope),
             partial(self._fail, envelope),
             now + self._timeout,
+            is_write=True,
         )
         pending.logins, pending.sent = envelope.logins, tries
         try:
@@ -240,7 +241,7 @@ class Writer:
             error = Unavailable(f"nothing was written: {self._link.explain()}")
         else:
             error = OutcomeUnknown(
-                "the write timed out after it was sent, and may or may not have been applied: "
+                "the write was sent but got no answer, and may or may not have been applied: "
                 f"read the keys to find out ({self._link.explain()})"
             )
         _raise_all(envelope.futures, error)
