@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-import signal
 import subprocess
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, suppress
@@ -14,6 +13,7 @@ from typing import NamedTuple
 
 import pytest
 from tests.system import ordinary_user, small_disks
+from tests.system.stopped_nodes import stopped
 from tests.system.workloads import until
 
 from quorate import AsyncClient, QuorateError
@@ -92,12 +92,8 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LocalClu
 
 def fill_all_but_the_reserve(node: LocalNode) -> None:
     """Fill a node's disk while it is stopped. Else it may release its reserve to the filler."""
-    os.kill(node.pid, signal.SIGSTOP)
-    try:
-        os.waitpid(node.pid, os.WUNTRACED)
+    with stopped(node):
         small_disks.fill(node.directory)
-    finally:
-        os.kill(node.pid, signal.SIGCONT)
 
 
 async def are_healthy(cluster: LocalCluster, *, healthy: bool) -> bool:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
-import signal
 import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -20,6 +18,7 @@ import pytest
 import trustme
 from msgspec.structs import replace
 from tests.runtime.transport.authorities import add_to, in_days, install, replace_file, revocations
+from tests.system.stopped_nodes import stopped
 from tests.system.test_trust import knock, peer_hello
 
 import quorate
@@ -93,17 +92,8 @@ class Server:
         return install(self.directory / name, issued, self.root).client_context()
 
     def connect(self, port: str, context: ssl.SSLContext) -> ssl.SSLSocket:
-        with self._only_the_worker() if port == "etcd worker" else ExitStack():
+        with stopped(self.node) if port == "etcd worker" else ExitStack():
             return connect_to(self.addresses[name_of(port)], context, says_hello=port == "listen")
-
-    @contextmanager
-    def _only_the_worker(self) -> Iterator[None]:
-        os.kill(self.node.pid, signal.SIGSTOP)
-        try:
-            os.waitpid(self.node.pid, os.WUNTRACED)
-            yield
-        finally:
-            os.kill(self.node.pid, signal.SIGCONT)
 
 
 def name_of(port: str) -> str:
