@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.system import ordinary_user, small_disks
+from tests.system import ordinary_user
 from tests.system.small_disks import mount, mountable, unmount
 from tests.system.workloads import lead, same_state, stale, until
 
@@ -147,9 +147,10 @@ def test_a_node_without_room_for_its_snapshot_goes_on(on_small_disk: Make) -> No
         await lead(cluster, other)
         async with quorate.AsyncClient(cluster.url) as client:
             # So many fit into the first segment of the log, with room for the small ones.
+            # Their snapshot takes 15 MiB, and the log leaves 12 MiB of the disk. A filler could
+            # also take the released reserve, and the node would then pause and try no snapshot.
             await fill(client, written, 30)
             await same_state(cluster)
-            small_disks.fill(small.directory)
             for _ in range(70):
                 await client.kv.put("small", "x")
             await until(lambda: told(small, "can't take a snapshot"))
