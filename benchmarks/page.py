@@ -78,6 +78,11 @@ class Run(msgspec.Struct, frozen=True):
     stolen: float
     tables: list[Table]
 
+    @property
+    def is_inconclusive(self) -> bool:
+        """Whether the host took so much that even the ratios tell little."""
+        return self.stolen > STOLEN_MAX
+
 
 Results = dict[str, Run]
 """The last run of each benchmark."""
@@ -113,9 +118,11 @@ def readme(results: Results) -> str:
     text = README.read_text(encoding="utf-8")
     lines = ["| | Quorate | peer | the peer is |", "|---|---:|---:|---|"]
     for each in HEADLINE_ROWS:
-        rows = ((table, row) for table in results[each.benchmark].tables for row in table.rows)
+        run = results[each.benchmark]
+        rows = ((table, row) for table in run.tables for row in table.rows)
         table, row = next((table, row) for table, row in rows if row.label == each.row)
         peer = each.peer_label + (" (warm-up unfinished)" if NOT_WARM in table.method else "")
+        peer += " (inconclusive: the machine was noisy)" if run.is_inconclusive else ""
         ours, theirs = row.values[OURS], row.values.get(each.peer)
         if isinstance(ours, float) and isinstance(theirs, float):
             is_behind = ours > theirs if each.label.endswith(LOWER_IS_BETTER) else ours < theirs
@@ -148,7 +155,7 @@ def _setup(run: Run) -> str:
 def _sections(run: Run, setup: str) -> str:
     which = "Measured" if len(run.tables) == 1 else f"These {len(run.tables)} tables were measured"
     how = f"{which} by `{run.command}`{setup}."
-    if run.stolen > STOLEN_MAX:
+    if run.is_inconclusive:
         how += (
             f" These figures are **inconclusive**: other virtual machines took {run.stolen:.0f} % "
             "of the CPU time."

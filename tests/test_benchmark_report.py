@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import re
 
+import msgspec
 import pytest
 from benchmarks import page
 from benchmarks.coordination.protobuf import field, field_of, number_field
+from benchmarks.machine import STOLEN_MAX
 from benchmarks.recipes.metrics import EMBEDDED, METRICS
 from benchmarks.regression.verdict import Comparison, Row, verdict
 from benchmarks.report import Metric, markdown, publish, row, table, with_warning
@@ -76,6 +78,15 @@ def test_the_readme_says_if_a_warm_up_did_not_finish(monkeypatch) -> None:
     tables = results["files.minio"].tables
     tables[:] = map(with_warning, tables)
     assert "| MinIO (warm-up unfinished) |" in page.readme(results)
+
+
+@pytest.mark.parametrize("stolen", [STOLEN_MAX, STOLEN_MAX + 1])
+def test_the_readme_says_inconclusive_where_the_page_does(stolen: float) -> None:
+    results = {name: msgspec.structs.replace(run, stolen=0) for name, run in page.load().items()}
+    results["files.minio"] = msgspec.structs.replace(results["files.minio"], stolen=stolen)
+    marked = [line for line in page.readme(results).splitlines() if "inconclusive" in line]
+    assert len(marked) == page.page(results).count("**inconclusive**") == (stolen > STOLEN_MAX)
+    assert all("MinIO" in line for line in marked)
 
 
 def test_no_other_page_has_measured_rates() -> None:
