@@ -232,6 +232,37 @@ def test_a_small_map_is_counted_in_few_round_trips() -> None:
     Cluster().run(test)
 
 
+async def begin_scans(cluster: Cluster, count: int) -> list[asyncio.Task[int]]:
+    """Count one map several times at once, on nodes so far apart that each count takes seconds."""
+    flags = cluster.client(timeout=3).map("flags")
+    await flags.put("dark", b"on")
+    for node in cluster.nodes:
+        shape(cluster, 1000, 40, node.name)
+    return [asyncio.ensure_future(flags.count()) for _ in range(count)]
+
+
+@pytest.mark.slow
+def test_scans_that_wait_for_their_turn_outlast_the_timeout() -> None:
+    async def test(cluster: Cluster) -> None:
+        assert await asyncio.gather(*await begin_scans(cluster, 3)) == [1, 1, 1]
+
+    Cluster().run(test)
+
+
+@pytest.mark.slow
+def test_scans_whose_turn_never_comes_are_given_up() -> None:
+    async def test(cluster: Cluster) -> None:
+        scans = await begin_scans(cluster, 3)
+        await asyncio.sleep(1)
+        for node in cluster.nodes:
+            node.node.service(Maps).lifecycle.maps._scans.close()
+        with within(4):
+            outcomes = await asyncio.gather(*scans, return_exceptions=True)
+        assert {type(each) for each in outcomes} == {Unavailable}
+
+    Cluster().run(test)
+
+
 def forget_connections(cluster: Cluster) -> None:
     """Let a NAT forget all connections that the clients have. New ones work."""
     for stream in cluster.process.host.streams:

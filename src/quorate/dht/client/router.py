@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 from quorate.dht.client.drop_fence import DropFence
 from quorate.dht.client.routes import Make, Routes, key_in, retry_of
-from quorate.dht.requests import AskMaps, FencedWrite, MapResponse, MapsStatus
+from quorate.dht.requests import AskMaps, FencedWrite, MapResponse, MapsStatus, ScanKeys
 from quorate.engines.cluster.direct_line import OpenLine
 from quorate.engines.cluster.pool import AnyNode, NodePool, OnDoubt, OneNode
 from quorate.errors import QuorateError
@@ -107,8 +107,10 @@ class NodeRouter(Router):
         if isinstance(request, FencedWrite):
             self._fence.submit(route, make, done, until or now + self.timeout, on_doubt)
         else:
-            retry = retry_of(request)
-            self._pool.submit(route, make, done, retry=retry, until=until, on_doubt=on_doubt)
+            retry, is_scan = retry_of(request), isinstance(request, ScanKeys)
+            self._pool.submit(
+                route, make, done, retry=retry, until=until, on_doubt=on_doubt, queued=is_scan
+            )
 
     def take_line(self, encoded_key: bytes) -> OpenLine | None:
         """Return the direct line to a key's first owner, if it is free. Any thread may call it."""

@@ -153,10 +153,15 @@ class NodePool:
         retry: Retry,
         until: float = 0.0,
         on_doubt: OnDoubt = None,
+        queued: bool = False,
     ) -> None:
-        """Begin a call. `done` gets the answer, or the error that `call` would raise."""
+        """Begin a call. `done` gets the answer, or the error that `call` would raise.
+
+        A node serves `queued` calls one after the other, so the timeout of such a call counts from
+        the node's last answer to an earlier one.
+        """
         call = _Call(route, make, done, retry, until)
-        call.on_doubt = on_doubt
+        call.on_doubt, call.is_queued = on_doubt, queued
         self._begin(call)
 
     async def call(
@@ -302,6 +307,8 @@ class NodePool:
             self.nodes.answered(link.address)
             call.route.served(link.address)
             if call in self._calls:
+                if call.is_queued:
+                    self._extend_calls_behind(call)
                 del self._calls[call]
                 call.done(answer)
         elif isinstance(answer, TransportError | Unavailable):
@@ -310,6 +317,15 @@ class NodePool:
             self._fail_over(call, in_doubt=bool(attempt.id))
         else:  # the login was refused, or the request can't be encoded
             self._end(call, call.after_doubt(answer))
+
+    def _extend_calls_behind(self, served: _Call) -> None:
+        # Later calls extend nothing, or they would keep one alive that no node is going to answer.
+        until = self.deadline()
+        for call in reversed(self._calls):
+            if call is served:
+                return
+            if call.is_queued and call.link is served.link:
+                call.until = max(call.until, until)
 
     def _on_refusal(self, call: _Call, link: NodeLink, answer: Failed) -> None:
         refusal = answer.refusal
@@ -429,6 +445,7 @@ class _Call:
     logins = 0
     last_backlog = math.inf
     is_patient = False
+    is_queued = False
     sent_at = 0.0
     excused = 0.0
     """How long the longest attempt of a patient call has taken."""
