@@ -14,6 +14,7 @@ from quorate.dht.client.routes import Make, Routes, key_in, retry_of
 from quorate.dht.requests import AskMaps, FencedWrite, MapResponse, MapsStatus, ScanKeys
 from quorate.engines.cluster.direct_line import OpenLine
 from quorate.engines.cluster.pool import AnyNode, NodePool, OnDoubt, OneNode
+from quorate.engines.cluster.routes import AnyQueue
 from quorate.errors import QuorateError
 from quorate.kv.requests import AskMembers, AskRing
 from quorate.protocol.placement import decode_view
@@ -103,14 +104,13 @@ class NodeRouter(Router):
             self._routes_until = now + UNKNOWN_SECONDS
             self.scope.clean_up(self._find_routes(), "map-routes")
         request = make(0)
-        route = AnyNode(self._routes.address_of(key_in(request)))
+        first = self._routes.address_of(key_in(request))
+        route = AnyQueue() if isinstance(request, ScanKeys) else AnyNode(first)
         if isinstance(request, FencedWrite):
             self._fence.submit(route, make, done, until or now + self.timeout, on_doubt)
         else:
-            retry, is_scan = retry_of(request), isinstance(request, ScanKeys)
-            self._pool.submit(
-                route, make, done, retry=retry, until=until, on_doubt=on_doubt, queued=is_scan
-            )
+            retry = retry_of(request)
+            self._pool.submit(route, make, done, retry=retry, until=until, on_doubt=on_doubt)
 
     def take_line(self, encoded_key: bytes) -> OpenLine | None:
         """Return the direct line to a key's first owner, if it is free. Any thread may call it."""

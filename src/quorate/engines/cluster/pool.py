@@ -153,15 +153,10 @@ class NodePool:
         retry: Retry,
         until: float = 0.0,
         on_doubt: OnDoubt = None,
-        queued: bool = False,
     ) -> None:
-        """Begin a call. `done` gets the answer, or the error that `call` would raise.
-
-        A node serves `queued` calls one after the other, so the timeout of such a call counts from
-        the node's last answer to an earlier one.
-        """
+        """Begin a call. `done` gets the answer, or the error that `call` would raise."""
         call = _Call(route, make, done, retry, until)
-        call.on_doubt, call.is_queued = on_doubt, queued
+        call.on_doubt = on_doubt
         self._begin(call)
 
     async def call(
@@ -307,7 +302,7 @@ class NodePool:
             self.nodes.answered(link.address)
             call.route.served(link.address)
             if call in self._calls:
-                if call.is_queued:
+                if call.route.is_queued:
                     self._extend_calls_behind(call)
                 del self._calls[call]
                 call.done(answer)
@@ -324,7 +319,7 @@ class NodePool:
         for call in reversed(self._calls):
             if call is served:
                 return
-            if call.is_queued and call.link is served.link:
+            if call.route.is_queued and call.link is served.link:
                 call.until = max(call.until, until)
 
     def _on_refusal(self, call: _Call, link: NodeLink, answer: Failed) -> None:
@@ -445,7 +440,6 @@ class _Call:
     logins = 0
     last_backlog = math.inf
     is_patient = False
-    is_queued = False
     sent_at = 0.0
     excused = 0.0
     """How long the longest attempt of a patient call has taken."""

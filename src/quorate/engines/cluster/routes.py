@@ -110,6 +110,8 @@ class Route:
 
     fails_over = True
     """Whether a call goes on after a node has failed."""
+    is_queued = False
+    """Whether a node serves such calls one after the other."""
 
     def next(self, nodes: KnownNodes, tried: dict[str, None]) -> str:
         """Return the address to try. `tried` has those of this round."""
@@ -149,6 +151,17 @@ class AnyNode(Route):
         if self._first and not tried and nodes.claim(self._first):
             return self._first
         return nodes.choose(tried)
+
+
+class AnyQueue(Route):
+    """Any node will do, and it serves such calls in turn.
+
+    A call's timeout counts from that node's last answer to an earlier one of the same pool.
+    """
+
+    __slots__ = ()
+
+    is_queued = True
 
 
 class OneNode(Route):
